@@ -23,20 +23,20 @@ SUFFIX = uuid.uuid4().hex[:8]
 ORDER_QUEUE, BILL_QUEUE = jmsish.Queue(f"orders-{SUFFIX}"), jmsish.Queue(f"billed-{SUFFIX}")
 
 
-def fill(url: str) -> None:
+def send_orders(url: str) -> None:
     with jmsish.connect(url) as connection:
         producer = connection.create_session().create_producer(ORDER_QUEUE)
         for number in range(ORDERS):
             producer.send(f"order {number}")
 
 
-def was_committed(session: jmsish.Session, doubt: jmsish.TransactionInDoubtError) -> bool:
+def was_committed(session: jmsish.Session, error: jmsish.TransactionInDoubtError) -> bool:
     """Look for the last message sent. This is reliable only while the queue has no consumers."""
     browser = session.create_browser(BILL_QUEUE)
-    return any(message.jms_message_id == doubt.last_sent_id for message in browser)
+    return any(message.jms_message_id == error.last_sent_id for message in browser)
 
 
-def work(connection: jmsish.Connection) -> Counter[str]:
+def bill_orders(connection: jmsish.Connection) -> Counter[str]:
     """Bill all orders and count the outcomes of the commits."""
     session = connection.create_session(transacted=True)
     browser_session = connection.create_session()
@@ -54,8 +54,8 @@ def work(connection: jmsish.Connection) -> Counter[str]:
             outcomes["committed"] += 1
         except jmsish.TransactionRolledBackError:
             outcomes["rolled back"] += 1  # the order is redelivered
-        except jmsish.TransactionInDoubtError as doubt:
-            outcomes["in doubt, committed" if was_committed(browser_session, doubt) else "in doubt, rolled back"] += 1
+        except jmsish.TransactionInDoubtError as error:
+            outcomes["in doubt, committed" if was_committed(browser_session, error) else "in doubt, rolled back"] += 1
     raise AssertionError("the queue never became empty")
 
 
@@ -95,7 +95,7 @@ def main() -> None:
         broker.start()
         url = broker.url
     assert url is not None
-    fill(url)
+    send_orders(url)
     events: Counter[str] = Counter()
 
     def count_event(event: ConnectionEvent) -> None:
@@ -103,7 +103,7 @@ def main() -> None:
 
     with jmsish.connect(f"failover:({url})?failover.reconnectDelay=10") as connection:
         connection.event_listener = count_event
-        outcomes = work(connection)
+        outcomes = bill_orders(connection)
     check(url)
     print(f"{ORDERS} orders, each billed once; the connection broke {events['ConnectionInterrupted']} times")
     print("commits:", ", ".join(f"{count} {outcome}" for outcome, count in sorted(outcomes.items())))

@@ -1,1 +1,1 @@
-"""The tests. They mirror the package; `scenarios`, `interop`, `bench` and `house` stand beside."""
+"""The test suites. `unit` mirrors the package, and `support` holds the code that the suites share."""

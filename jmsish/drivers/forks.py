@@ -14,7 +14,7 @@ from typing import Protocol
 
 
 class ForkAware(Protocol):
-    """An object to disable after a fork. ``disown`` must not acquire any inherited lock."""
+    """An object to disable after a fork. Its ``disown`` method does that, and must not acquire an inherited lock."""
 
     def disown(self) -> None: ...
 

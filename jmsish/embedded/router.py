@@ -94,7 +94,7 @@ class Router:
     def neighbours(self) -> list[str]:
         """The ids of directly connected routers, sorted."""
         return self._call(
-            lambda: sorted(connection.neighbour.router for connection in self._node.neighbours if connection.neighbour)
+            lambda: sorted(connection.neighbour.id for connection in self._node.neighbours if connection.neighbour)
         )
 
     @property
@@ -144,7 +144,7 @@ class Router:
     @property
     def link_routes(self) -> list[tuple[str, str, int]]:
         """The reachable link routes, as (prefix, ``router/connector``, hop count)."""
-        return self._call(lambda: sorted(self._node.link_routes.open_routes()))
+        return self._call(lambda: sorted(self._node.link_routes.reachable_routes()))
 
     @property
     def connectors(self) -> list[Connector]:
@@ -190,7 +190,7 @@ class Router:
             OperationTimeoutError: The timeout expired.
         """
         self._wait_until(
-            lambda: self._node.link_routes.is_open(self._node.link_routes.broker_for(address)),
+            lambda: self._node.link_routes.is_reachable(self._node.link_routes.broker_for(address)),
             f"a route for {address!r}",
             timeout,
         )
@@ -201,7 +201,7 @@ class Router:
         )
 
     def _wait_until(self, condition: Callable[[], bool], description: str, timeout: float | None) -> None:
-        done: Future[None] = self._call(lambda: self._node.expect(condition))
+        done: Future[None] = self._call(lambda: self._node.watch(condition))
         try:
             done.result(timeout)
         except (FutureTimeoutError, TimeoutError):
@@ -217,7 +217,7 @@ class Router:
             error = connector_name_error(name)
         if error is not None:
             raise ValueError(error)
-        connector = self._call(lambda: self._node.connector(name or self._node.free_name(), url, role))
+        connector = self._call(lambda: self._node.add_connector(name or self._node.unused_connector_name(), url, role))
         return Connector(self._driver, connector)
 
     def _call(self, function: Callable[[], _T]) -> _T:

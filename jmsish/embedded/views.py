@@ -42,9 +42,6 @@ class QueueView:
             queue.deleted = True
         self._driver, self._view = driver, BrokerQueueView(queue)
 
-    def _read(self, attribute: str) -> Any:
-        return self._driver.call(lambda: getattr(self._view, attribute))
-
     @property
     def name(self) -> str:
         """The queue name."""
@@ -53,44 +50,42 @@ class QueueView:
     @property
     def settings(self) -> QueueSettings:
         """The current settings."""
-        settings: QueueSettings = self._read("settings")
-        return settings
+        return self._driver.call(lambda: self._view.settings)
 
     @property
     def is_temporary(self) -> bool:
         """Whether this is a temporary queue."""
-        return bool(self._read("is_temporary"))
+        return self._driver.call(lambda: self._view.is_temporary)
 
     @property
     def is_deleted(self) -> bool:
         """Whether the queue has been deleted."""
-        return bool(self._read("is_deleted"))
+        return self._driver.call(lambda: self._view.is_deleted)
 
     @property
     def redirected_to(self) -> str | None:
         """The queue paired with this one by :meth:`~jmsish.EmbeddedBroker.redirect`, or None."""
-        name: str | None = self._read("redirected_to")
-        return name
+        return self._driver.call(lambda: self._view.redirected_to)
 
     @property
     def depth(self) -> int:
         """The number of messages in the queue, whether available, acquired or delayed."""
-        return int(self._read("depth"))
+        return self._driver.call(lambda: self._view.depth)
 
     @property
     def available(self) -> int:
         """The number of messages ready for delivery."""
-        return int(self._read("available"))
+        return self._driver.call(lambda: self._view.available)
 
     @property
     def acquired(self) -> int:
         """The number of messages held by consumers or transactions, including prefetched ones."""
-        return int(self._read("acquired"))
+        return self._driver.call(lambda: self._view.acquired)
 
     @property
     def bytes(self) -> int:
         """The total size of the encoded messages in the queue."""
-        return int(self._read("octets"))
+        return self._driver.call(lambda: self._view.octets)
 
     @property
     def octets(self) -> int:
@@ -100,37 +95,37 @@ class QueueView:
     @property
     def consumer_count(self) -> int:
         """The number of attached consumers."""
-        return int(self._read("consumer_count"))
+        return self._driver.call(lambda: self._view.consumer_count)
 
     @property
     def enqueued(self) -> int:
         """The total number of messages added."""
-        return int(self._read("enqueued"))
+        return self._driver.call(lambda: self._view.enqueued)
 
     @property
     def dequeued(self) -> int:
         """The total number of messages removed: acknowledged, dead-lettered or purged."""
-        return int(self._read("dequeued"))
+        return self._driver.call(lambda: self._view.dequeued)
 
     @property
     def redelivered(self) -> int:
         """The number of times a message was requeued with an increased delivery count."""
-        return int(self._read("redelivered"))
+        return self._driver.call(lambda: self._view.redelivered)
 
     @property
     def dead_lettered(self) -> int:
         """The total number of messages dead-lettered."""
-        return int(self._read("dead_lettered"))
+        return self._driver.call(lambda: self._view.dead_lettered)
 
     @property
     def expired(self) -> int:
         """The total number of messages that expired."""
-        return int(self._read("expired"))
+        return self._driver.call(lambda: self._view.expired)
 
     @property
     def dropped(self) -> int:
         """The total number of messages discarded by ``overflow="drop-head"``."""
-        return int(self._read("dropped"))
+        return self._driver.call(lambda: self._view.dropped)
 
     def wait_for_depth(self, depth: int, timeout: float | None = 10.0) -> None:
         """Block until the queue holds exactly ``depth`` messages.
@@ -210,9 +205,6 @@ class ExchangeView:
         except InvalidDestinationError:
             self._view.exchange.deleted = True
 
-    def _read(self, attribute: str) -> Any:
-        return self._driver.call(lambda: getattr(self._view, attribute))
-
     @property
     def name(self) -> str:
         """The exchange name."""
@@ -226,8 +218,7 @@ class ExchangeView:
     @property
     def settings(self) -> ExchangeSettings:
         """The current settings."""
-        settings: ExchangeSettings = self._read("settings")
-        return settings
+        return self._driver.call(lambda: self._view.settings)
 
     @property
     def is_temporary(self) -> bool:
@@ -237,37 +228,37 @@ class ExchangeView:
     @property
     def is_deleted(self) -> bool:
         """Whether the exchange has been deleted."""
-        return bool(self._read("is_deleted"))
+        return self._driver.call(lambda: self._view.is_deleted)
 
     @property
     def received(self) -> int:
         """The total number of messages sent to the exchange."""
-        return int(self._read("received"))
+        return self._driver.call(lambda: self._view.received)
 
     @property
     def routed(self) -> int:
         """The number of messages that reached at least one queue."""
-        return int(self._read("routed"))
+        return self._driver.call(lambda: self._view.routed)
 
     @property
     def dropped(self) -> int:
         """The number of unroutable messages that were silently discarded."""
-        return int(self._read("dropped"))
+        return self._driver.call(lambda: self._view.dropped)
 
     @property
     def rejected(self) -> int:
         """The number of messages rejected because they were unroutable or a queue was full."""
-        return int(self._read("rejected"))
+        return self._driver.call(lambda: self._view.rejected)
 
     @property
     def released(self) -> int:
         """The number of unroutable messages that were released back to their senders."""
-        return int(self._read("released"))
+        return self._driver.call(lambda: self._view.released)
 
     @property
     def bytes(self) -> int:
         """The total size of the encoded messages sent to the exchange."""
-        return int(self._read("octets"))
+        return self._driver.call(lambda: self._view.octets)
 
     @property
     def octets(self) -> int:
@@ -313,12 +304,12 @@ class ExchangeView:
     @property
     def is_frozen(self) -> bool:
         """Whether the exchange is frozen, or is still routing messages that waited for a freeze."""
-        return bool(self._read("is_frozen"))
+        return self._driver.call(lambda: self._view.is_frozen)
 
     @property
     def waiting(self) -> int:
         """The number of messages and changes waiting for a freeze to end."""
-        return int(self._read("waiting"))
+        return self._driver.call(lambda: self._view.waiting)
 
     def bind(
         self,

@@ -201,6 +201,7 @@ class Arena(World):
                 peer.connection.tick(self.monotonic)
             self.run()
 
+    # Steps are dispatched by name; see `transcript`.
     _pass = advance_time
 
     def _look(self) -> None:

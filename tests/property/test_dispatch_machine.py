@@ -44,10 +44,6 @@ class MessageModel:
     def key(self) -> tuple[int, int]:
         return (-self.priority, self.sequence)
 
-    @property
-    def is_red(self) -> bool:
-        return self.body.startswith("red")
-
 
 class GroupOwners:
     """The consumer that owns each group, and the session that holds its messages."""

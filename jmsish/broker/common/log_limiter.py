@@ -1,7 +1,7 @@
 """Limit the rate and length of log records that a peer can trigger.
 
-A peer decides how often it is refused and which names it uses. It must not be able to fill the disk that way, or to
-drown out records about other peers.
+A peer can repeat a refused request at any rate, with names of any length. That must not fill the disk or drown out
+records about other peers.
 """
 
 from __future__ import annotations

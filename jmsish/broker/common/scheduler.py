@@ -1,7 +1,7 @@
 """Timers, and long jobs that run in batches so that other connections stay responsive.
 
-A 20-byte disposition can name 100,000 messages, a closing connection can release as many, and as many can fall due
-at once. Such work is a *job*. Each broker step runs one batch of one or two milliseconds, shared among all jobs.
+One event, such as a disposition, a closing connection or an expiry timer, can affect 100,000 messages. Such work is
+a *job*. Each call of `Broker.step` runs one batch of one or two milliseconds, shared among all jobs.
 While work remains the broker reports ``unfinished``, and the driver reads new input before it calls the next step.
 """
 

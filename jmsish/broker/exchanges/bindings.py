@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from jmsish.broker.config.bindings import QUEUE, Binding, BindingOptions
+from jmsish.broker.config.bindings import Binding, BindingOptions
 from jmsish.broker.queues.entries import Arrival
+from jmsish.broker.queues.queue import Queue
 from jmsish.codec.message.selectors import Predicate
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.queues.queue import Queue
 
 
 MessageFilter = Callable[[bytes, int, object], bool]
@@ -32,19 +32,18 @@ def target_id(target: Queue | Exchange | Binding) -> str:
 class ActiveBinding:
     """A binding with its resolved target, message filter and match counter."""
 
-    __slots__ = ("accepts", "sole_match", "options", "binding", "counted", "exchange", "queue", "target")
+    __slots__ = ("accepts", "sole_match", "options", "binding", "counted", "exchange", "node", "queue", "target")
 
     def __init__(
         self, binding: Binding, target: Queue | Exchange, options: BindingOptions, accepts: MessageFilter | None
     ) -> None:
         self.binding = binding
         self.target = target_id(target)
-        self.queue: Queue | None = None
-        self.exchange: Exchange | None = None
-        if target.kind == QUEUE:
-            self.queue = target  # type: ignore[assignment]
-        else:
-            self.exchange = target  # type: ignore[assignment]
+        """The id of the bound queue or exchange."""
+        self.node = target
+        # Routing reads these for every binding; exactly one of them is set.
+        self.queue = target if isinstance(target, Queue) else None
+        self.exchange = None if isinstance(target, Queue) else target
         self.options = options
         self.accepts = _combine_filters(accepts, options.selects)
         """The binding's filter, or None to accept every message that the table matches."""
@@ -87,7 +86,7 @@ class TargetQueues:
         return tuple(queue for queue in self.queues if not queue.deleted)
 
     def append(self, payload: bytes, priority: int) -> None:
-        """Enqueue a message in every queue. It must have no expiry, delay, group or earlier delivery."""
+        """Enqueue a message in every queue. The message must have no expiry, delay, group or earlier delivery."""
         for queue in self.queues:
             if not queue.deleted:
                 queue.append(payload, priority)

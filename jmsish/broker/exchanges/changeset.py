@@ -111,7 +111,7 @@ class ChangeSet:
         """
         added = False
         for active in self.table.for_target(target):
-            if (active.queue or active.exchange).deleted:  # type: ignore[union-attr]
+            if active.node.deleted:
                 added = added or active in self._added
                 self._remove(active)
         return added

@@ -95,7 +95,10 @@ class Exchange:
     def route(
         self, key: str, payload: bytes, count: int, origin: object, unroutable: str | None = None
     ) -> TargetQueues:  # hot path
-        """Return the queues for a message, and count it. ``unroutable`` overrides the exchange's setting.
+        """Return the queues for a message, and update the counters.
+
+        ``count`` is the message's delivery count and ``origin`` the sending connection; filters use both.
+        ``unroutable`` overrides the exchange's setting.
 
         Raise GateClosed if any exchange on the route is frozen. Nothing is counted then, and the caller retries
         later.
@@ -258,8 +261,7 @@ class Exchange:
 
     def is_durable(self, binding: ActiveBinding) -> bool:
         """Return whether both ends of a binding are durable."""
-        target = binding.queue or binding.exchange
-        return self.settings.durable and target is not None and target.settings.durable
+        return self.settings.durable and binding.node.settings.durable
 
     # --- usage tracking for auto-delete
 

@@ -410,7 +410,7 @@ class FreezeManager:
     def release_owner(self, owner: object) -> None:
         """End all freezes of an owner that has gone away, discarding their changes."""
         for freeze in reversed(self._by_owner.get(owner, [])[:]):
-            self._drop(freeze, "its holder is gone")
+            self._drop(freeze, "its owner has disconnected")
 
     def _drop(self, freeze: Freeze, reason: str) -> None:
         if freeze.state == WAITING:

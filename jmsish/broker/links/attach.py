@@ -246,10 +246,10 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
         filters = filters.without_no_local()
     bindings: tuple[SubscriptionBinding, ...] = ()
     if isinstance(node, Topic):
-        filters, bindings = filters.at_exchange(node.exchange.type, node.key)
+        filters, bindings = filters.for_exchange(node.exchange.type, node.key)
         check_bindings(connection, node, bindings)
     else:
-        filters = filters.at_queue()
+        filters = filters.for_queue()
     check_selector_quota(connection.selector_size, filters.size)
     granted = _granted_source(connection, source, filters, resolved)
     link.snd_settle_mode = link.remote_snd_settle_mode
@@ -309,7 +309,9 @@ def _check_reader(connection: LinkHost, queue: Queue, copies: bool) -> Subscript
         raise Rejection(RESOURCE_LOCKED, f"only the connection that created {queue.name!r} may receive from it")
     subscription = connection.broker.nodes.subscriptions.of(queue)
     if subscription is not None and subscription.is_active and not (subscription.shared or copies):
-        raise Rejection(RESOURCE_LOCKED, f"the subscription {subscription.name!r} has a consumer, and is not shared")
+        raise Rejection(
+            RESOURCE_LOCKED, f"the subscription {subscription.name!r} is not shared and already has a consumer"
+        )
     return subscription
 
 
@@ -421,7 +423,7 @@ def _attach_incoming(connection: LinkHost, link: Link) -> IncomingLink:
     return incoming
 
 
-# --- both
+# --- shared by sources and targets
 
 
 @dataclass(frozen=True, slots=True)
@@ -471,11 +473,11 @@ def _granted_node_properties(connection: LinkHost, link: Link) -> Mapping[Any, A
 
 
 def _granted_capabilities(
-    connection: LinkHost, requested: tuple[str, ...], node: Queue | Topic | None, more: Container[str]
+    connection: LinkHost, requested: tuple[str, ...], node: Queue | Topic | None, supported_by_exchange: Container[str]
 ) -> tuple[str, ...]:
     """Return the requested capabilities that the node supports.
 
-    Capabilities in ``more`` count as supported unless the node is a queue.
+    ``supported_by_exchange`` lists further capabilities, which are granted unless the node is a queue.
     """
     named = node.exchange if isinstance(node, Topic) else node
     kind = TOPIC if isinstance(node, Topic) else QUEUE
@@ -487,7 +489,7 @@ def _granted_capabilities(
             return named is not None and named.settings.durable
         if name == CREATE:
             return named is not None and connection.broker.config.auto_create
-        return KINDS.get(name) == kind or (not isinstance(node, Queue) and name in more)
+        return KINDS.get(name) == kind or (not isinstance(node, Queue) and name in supported_by_exchange)
 
     return tuple(filter(is_granted, requested))
 

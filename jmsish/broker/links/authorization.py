@@ -68,7 +68,7 @@ def record_link_denied(connection: PolicySubject, link: Link, denied: Rejection)
     role = "receiver" if link.is_sender else "sender"
     reason = denied.reason if isinstance(denied, LinkDenied) else denied
     _log.warning(
-        "the %s %r of %s is denied to %s: %s%s",
+        "denied the %s %r from %s (%s): %s%s",
         role, shortened(link.name), connection.peer, _describe_user(permissions), shortened(str(reason)),
         _count_suffix("links", denials),
     )  # fmt: skip
@@ -81,14 +81,14 @@ def record_session_denied(connection: PolicySubject, count: int) -> None:
     connection.sessions_denied = denials = connection.sessions_denied + 1
     if should_log(denials):
         _log.warning(
-            "a session of %s is denied to %s: it has %d sessions; the limit is %d%s",
+            "denied a session from %s (%s): the connection has %d sessions; the limit is %d%s",
             connection.peer, _describe_user(permissions), count, permissions.max_sessions,
             _count_suffix("sessions", denials),
         )  # fmt: skip
 
 
 def _describe_user(permissions: Permissions) -> str:
-    return f"the user {shortened(permissions.user)!r}, in the group {permissions.group!r} of {permissions.vhost!r}"
+    return f"user {shortened(permissions.user)!r}, group {permissions.group!r}, vhost {permissions.vhost!r}"
 
 
 def _count_suffix(role: str, denials: int) -> str:
@@ -119,7 +119,7 @@ def check_link_limits(connection: PolicySubject, link: Link) -> None:
     count = connection.count_links(receivers=link.is_sender)
     if count >= limit:
         role = "receivers" if link.is_sender else "senders"
-        raise LinkDenied(f"it has {count} {role}; the limit is {limit}", RESOURCE_LIMIT_EXCEEDED)
+        raise LinkDenied(f"the connection has {count} {role}; the limit is {limit}", RESOURCE_LIMIT_EXCEEDED)
 
 
 def check_source(connection: AddressSubject, source: Source) -> None:
@@ -129,7 +129,7 @@ def check_source(connection: AddressSubject, source: Source) -> None:
         _check_dynamic(permissions)
     elif source.address is not None and not permissions.sources(source.address):
         if not connection.temporaries.owns(source.address):
-            raise LinkDenied(f"it may not receive from {source.address!r}")
+            raise LinkDenied(f"not permitted to receive from {source.address!r}")
 
 
 def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[SubscriptionBinding]) -> None:
@@ -142,10 +142,10 @@ def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[
     if topic.key is None or sources(exchange.name) or connection.temporaries.owns(exchange.name):
         return
     if exchange.type in (FANOUT, HEADERS):
-        raise LinkDenied(f"it may not receive from all of {exchange.name!r}, and that exchange ignores keys")
+        raise LinkDenied(f"not permitted to receive from all of {exchange.name!r}, which ignores keys")
     for binding in bindings[1:]:  # the first is the address itself
         if not _allows_key(sources, exchange, binding.key):
-            raise LinkDenied(f"it may not receive from {exchange.name}/{binding.key}, which its filter asks for")
+            raise LinkDenied(f"not permitted to receive from {exchange.name}/{binding.key}, as the filter requests")
 
 
 def check_superseded(connection: AddressSubject, name: str, spec: SubscriptionSpec) -> None:
@@ -155,7 +155,7 @@ def check_superseded(connection: AddressSubject, name: str, spec: SubscriptionSp
     to receive the messages that would be lost.
     """
     if not all(may_receive_key(connection, spec.exchange, binding.key) for binding in spec.bindings):
-        raise LinkDenied(f"it may not end the subscription {name!r}, which is for {spec}")
+        raise LinkDenied(f"not permitted to replace the subscription {name!r} to {spec}")
 
 
 def may_receive_key(connection: AddressSubject, exchange: Exchange, key: str) -> bool:
@@ -173,7 +173,7 @@ def _allows_key(sources: AddressPredicate, exchange: Exchange, key: str) -> bool
 def check_node_options(connection: AddressSubject, options: NodeOptions) -> None:
     """Require permission to send to the alternate exchange of a dynamic node."""
     if options.alternate is not None and not may_send(connection, options.alternate):
-        raise LinkDenied(f"it may not send to {options.alternate!r}, as an alternate exchange")
+        raise LinkDenied(f"not permitted to send to the alternate exchange {options.alternate!r}")
 
 
 def check_target(connection: AddressSubject, target: Target) -> None:
@@ -183,16 +183,16 @@ def check_target(connection: AddressSubject, target: Target) -> None:
         _check_dynamic(permissions)
     elif target.address is None:
         if not permissions.allow_anonymous_sender:
-            raise LinkDenied("it may not send without a target (allow_anonymous_sender)")
+            raise LinkDenied("not permitted to send without a target (allow_anonymous_sender)")
     elif not may_send(connection, target.address):
-        raise LinkDenied(f"it may not send to {target.address!r}")
+        raise LinkDenied(f"not permitted to send to {target.address!r}")
 
 
 def check_management(connection: AddressSubject, *, receives: bool) -> None:
     """Require permission to use the management node."""
     permissions = connection.permissions
     if not permissions.may_use_management(permissions.sources if receives else permissions.targets):
-        raise LinkDenied("it may not manage (may_manage)")
+        raise LinkDenied("not permitted to use management (may_manage)")
 
 
 def may_send(connection: AddressSubject, address: str) -> bool:
@@ -205,9 +205,9 @@ def may_send(connection: AddressSubject, address: str) -> bool:
 
 def _check_dynamic(permissions: Permissions) -> None:
     if not permissions.allow_dynamic_source:
-        raise LinkDenied("it may not have dynamic nodes (allow_dynamic_source)")
+        raise LinkDenied("not permitted to create dynamic nodes (allow_dynamic_source)")
     if not permissions.may_create:
-        raise LinkDenied("it may not create queues (may_create)")
+        raise LinkDenied("not permitted to create queues (may_create)")
 
 
 class UserCheckingParser(MessageParser):

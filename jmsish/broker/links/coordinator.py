@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 CAPABILITIES: Final = ("amqp:local-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn")
 _CREDIT: Final = 1000
 _ID_LENGTH: Final = 16
-SECOND: Final = 1
+SETTLE_SECOND: Final = 1
 """The rcv-settle-mode in which the receiver settles only after the sender (AMQP 2.8.3)."""
 
 
@@ -41,21 +41,21 @@ class ControlLink:
     """A link to the coordinator. Its transactions end when it does (AMQP 4.1)."""
 
     __slots__ = (
-        "_behind_store", "_connection", "_held", "_link", "_owned", "_storing", "_waiting", "capabilities", "credit",
-        "ended",
+        "_commits_in_store", "_connection", "_deferred_declares", "_held_responses", "_link", "_parked_commits",
+        "_transactions", "capabilities", "credit", "ended",
     )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link) -> None:
         self._connection = connection
         self._link = link
-        self._owned: dict[bytes, Transaction] = {}
-        self._held: deque[tuple[Delivery, DeliveryState]] = deque()
+        self._transactions: dict[bytes, Transaction] = {}
+        self._held_responses: deque[tuple[Delivery, DeliveryState]] = deque()
         """Responses that wait until a transfer acquired in a rolled-back transaction has been aborted."""
-        self._waiting: dict[Transaction, None] = {}
+        self._parked_commits: dict[Transaction, None] = {}
         """Transactions whose commit waits for messages parked at a frozen exchange."""
-        self._storing = 0
+        self._commits_in_store = 0
         """Commits that wait for the store."""
-        self._behind_store: list[tuple[Delivery, DeliveryState]] = []
+        self._deferred_declares: list[tuple[Delivery, DeliveryState]] = []
         """Responses to declares that were pipelined behind those commits."""
         self.ended = False
         """The link is detached, and transfers still in flight are dropped."""
@@ -102,25 +102,25 @@ class ControlLink:
             return
         txn_id = token_bytes(_ID_LENGTH)
         transaction = Transaction(txn_id, self._connection, self)
-        self._owned[txn_id] = self._connection.transactions[txn_id] = transaction
-        if self._storing:
-            self._behind_store.append((delivery, Declared(txn_id)))
+        self._transactions[txn_id] = self._connection.transactions[txn_id] = transaction
+        if self._commits_in_store:
+            self._deferred_declares.append((delivery, Declared(txn_id)))
         else:
             self._answer(delivery, Declared(txn_id))
 
     def _discharge(self, delivery: Delivery, command: Discharge) -> None:
-        transaction = self._owned.pop(command.txn_id, None)
+        transaction = self._transactions.pop(command.txn_id, None)
         if transaction is None:
             self.reject_unknown(delivery)
             return
         if self._connection.is_posting(command.txn_id):
             # "It is an error for the controller to attempt to discharge a transaction against which a partial
             # delivery has been posted. Should this happen, the control link MUST be terminated" (4.4.1).
-            self._owned[command.txn_id] = transaction
+            self._transactions[command.txn_id] = transaction
             return self._detach(AmqpError(ROLLBACK, "the transaction was discharged during an incomplete transfer"))
         del self._connection.transactions[command.txn_id]
         if transaction.parked and not command.fail and transaction.failure is None:
-            self._waiting[transaction] = None
+            self._parked_commits[transaction] = None
             transaction.resume = lambda: self._discharge_now(delivery, command, transaction)
             return
         self._discharge_now(delivery, command, transaction)
@@ -131,7 +131,7 @@ class ControlLink:
 
     def _discharge_now(self, delivery: Delivery, command: Discharge, transaction: Transaction) -> None:
         """Commit or roll back a transaction that no longer has to wait for parked messages."""
-        self._waiting.pop(transaction, None)
+        self._parked_commits.pop(transaction, None)
         self._connection.schedule_output()
         settlement = self._connection.broker.settlement
         failure = None if command.fail else transaction.commit_error()
@@ -143,22 +143,22 @@ class ControlLink:
         elif command.fail:
             transaction.roll_back(settlement)
             self._answer(delivery, ACCEPTED)
-        elif store is not None and (self._storing or store.is_affected_by(transaction)):
-            self._storing += 1
+        elif store is not None and (self._commits_in_store or store.is_affected_by(transaction)):
+            self._commits_in_store += 1
             store.commit(transaction, partial(self._stored, delivery, transaction))
         else:
             transaction.commit(settlement)
             self._confirm_commit(delivery, transaction)
 
     def _stored(self, delivery: Delivery, transaction: Transaction, error: str | None) -> None:
-        self._storing -= 1
+        self._commits_in_store -= 1
         if self.ended:
             return
         if error is None:
             self._confirm_commit(delivery, transaction)
         else:
             self._refuse(delivery, AmqpError(ROLLBACK, error))
-        responses, self._behind_store = self._behind_store, []
+        responses, self._deferred_declares = self._deferred_declares, []
         for response in () if self.ended else responses:
             self._answer(*response)
 
@@ -171,20 +171,20 @@ class ControlLink:
                 posted.link.session.disposition(posted, outcome, settled=False)
 
     def _answer(self, delivery: Delivery, outcome: DeliveryState) -> None:
-        if self._held or self._connection.is_aborting():
+        if self._held_responses or self._connection.is_aborting():
             # "If the discharge indicates the failure of the transaction the resource MUST abort or complete sending the
             # remainder of the message before completing the discharge" (4.4.3).
-            if not self._held:
+            if not self._held_responses:
                 self._connection.held_control_links.append(self)
-            self._held.append((delivery, outcome))
+            self._held_responses.append((delivery, outcome))
             return
         self._connection.flush_dispositions(self._link.session)
         mode = self._link.rcv_settle_mode if delivery.rcv_settle_mode is None else delivery.rcv_settle_mode
-        self._link.session.disposition(delivery, outcome, settled=mode != SECOND)
+        self._link.session.disposition(delivery, outcome, settled=mode != SETTLE_SECOND)
 
     def resume(self) -> None:
         """Retry the responses that waited for a transfer to be aborted."""
-        held, self._held = self._held, deque()
+        held, self._held_responses = self._held_responses, deque()
         for delivery, outcome in held:
             if not self.ended:
                 self._answer(delivery, outcome)
@@ -199,7 +199,9 @@ class ControlLink:
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject an oversize control message. The size limit applies to this link like any other."""
         if not delivery.remote_settled and allows_rejected(self._link.remote_source):
-            self._link.session.disposition(delivery, Rejected(error), settled=self._link.rcv_settle_mode != SECOND)
+            self._link.session.disposition(
+                delivery, Rejected(error), settled=self._link.rcv_settle_mode != SETTLE_SECOND
+            )
         self._detach(error)
 
     def _detach(self, error: AmqpError) -> None:
@@ -218,13 +220,13 @@ class ControlLink:
     def lost(self, reason: str) -> None:
         """Roll back all transactions. A control link cannot be resumed, even after a non-closing detach."""
         self.ended = True
-        owned, self._owned = self._owned, {}
+        owned, self._transactions = self._transactions, {}
         settlement = self._connection.broker.settlement
         for txn_id, transaction in owned.items():
             del self._connection.transactions[txn_id]
             transaction.log_rollback(reason)
             transaction.roll_back(settlement)
-        waiting, self._waiting = self._waiting, {}
+        waiting, self._parked_commits = self._parked_commits, {}
         for transaction in waiting:
             transaction.log_rollback(reason)
             transaction.roll_back(settlement)

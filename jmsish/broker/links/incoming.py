@@ -24,7 +24,7 @@ from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.exchanges.exchange import DISCARD, RELEASE, Exchange
 from jmsish.broker.exchanges.gates import GateClosed, Waiter
 from jmsish.broker.links.authorization import may_send
-from jmsish.broker.links.coordinator import allows_outcome, allows_rejected
+from jmsish.broker.links.coordinator import SETTLE_SECOND, allows_outcome, allows_rejected
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction, enqueue, queues_of
 from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.queues.message_parser import address_of, subject_of
@@ -113,7 +113,7 @@ class ParkedDelivery(Waiter):
             self.transaction.unparked(self)
 
     @property
-    def outlives_its_link(self) -> bool:
+    def survives_detach(self) -> bool:
         """Whether the message survives a detach, as pre-settled and transactional ones do."""
         return self.delivery.remote_settled or self.transaction is not None
 
@@ -152,7 +152,7 @@ class IncomingLink:
         self._connection = connection
         self._link = link
         self._parser = connection.create_parser()
-        self._settles_second = link.rcv_settle_mode == 1
+        self._settles_second = link.rcv_settle_mode == SETTLE_SECOND
         self._needs_top_up = False
         self.memory = connection.broker.memory
         self._store = connection.broker.store
@@ -425,7 +425,7 @@ class IncomingLink:
 
     def _answer(self, delivery: Delivery, state: DeliveryState) -> None:
         mode = delivery.rcv_settle_mode
-        second = self._settles_second if mode is None else mode == 1
+        second = self._settles_second if mode is None else mode == SETTLE_SECOND
         self._link.session.disposition(delivery, state, not second)
 
     def _answer_in_transaction(self, transaction: Transaction, delivery: Delivery, outcome: DeliveryState) -> None:
@@ -610,7 +610,7 @@ class IncomingLink:
 
     def _unregister(self) -> None:
         self.ended = True
-        for parked in [item for backlog in self.parked.values() for item in backlog if not item.outlives_its_link]:
+        for parked in [item for backlog in self.parked.values() for item in backlog if not item.survives_detach]:
             parked.leave()
         queue = self.queue
         if queue is not None:

@@ -133,9 +133,9 @@ class Transaction:
         self.connection = connection
         self.control = control
         self.began = 0.0
-        """Time of the first work, or 0. The timeout starts here, since clients declare well before they need to."""
+        """When the transaction was first used, or 0. The timeout starts then, because clients declare in advance."""
         self.last_activity = 0.0
-        """Time of the latest work. Maintained only if a timeout is set."""
+        """When the transaction was last used. Maintained only if a timeout is set."""
         self.timers: list[TimerTarget] = []
         self.posts: list[Post] = []
         self.memory_size = 0
@@ -165,12 +165,14 @@ class Transaction:
         return len(self.posts) + self.copies + len(self.work)
 
     def record_activity(self) -> None:
-        """Enforce the size limit after new work, and start the timeouts configured at the time of the first work."""
+        """Enforce the size limit after a post, acquisition or retirement. The first of these starts the timeouts."""
         broker = self.connection.broker
         config = broker.config
         limit = config.max_transaction_size
         if limit and self.size > limit:
-            self.fail(ROLLBACK, f"it has more than {limit:,} posts and retirements (policy.max_transaction_size)")
+            self.fail(
+                ROLLBACK, f"the transaction has more than {limit:,} posts and retirements (policy.max_transaction_size)"
+            )
             self.posts.clear()
             self._release_memory()
             self.copies = 0
@@ -274,7 +276,7 @@ class Transaction:
         suffix = broker.log_limiter.admit("rollback", broker.now())
         if suffix is not None:
             _log.warning(
-                "transaction %s of %r is rolled back: %s (%d sent, %d received)%s",
+                "rolled back transaction %s of %r: %s (%d sent, %d received)%s",
                 self.id.hex(), self.connection.container_id, reason, len(self.posts), len(self.work), suffix,
             )  # fmt: skip
 
@@ -316,5 +318,7 @@ class _Timeout:
             connection.broker.call_at(transaction.last_activity + self._seconds, self)
             return
         state = "idle" if self._idle else "open"
-        transaction.time_out(connection.broker.settlement, f"it was {state} longer than {self._seconds:g} s")
+        transaction.time_out(
+            connection.broker.settlement, f"the transaction was {state} longer than {self._seconds:g} s"
+        )
         connection.schedule_output()

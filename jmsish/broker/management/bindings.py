@@ -165,14 +165,15 @@ def _find_target(exchange: Exchange, item: RequestedBinding) -> Queue | Exchange
     registry: ExchangeRegistry = exchange.registry
     queue = registry.queues.get(item.target) if item.kind != EXCHANGE else None
     other = registry.get(item.target) if item.kind != QUEUE else None
-    if queue is None and other is None:
+    target = other if queue is None else queue
+    if target is None:
         label = {QUEUE: "queue", EXCHANGE: "exchange", None: "queue or exchange"}[item.kind]
         raise ManagementError(NOT_FOUND, f"{item.where}: there is no {label} {item.target!r}")
     if item.exchange is not None and item.exchange != exchange.name:
         raise ManagementError(
             BAD_REQUEST, f"{item.where}: it is a binding of {item.exchange!r}, not of {exchange.name!r}"
         )
-    return queue if queue is not None else other  # type: ignore[return-value]
+    return target
 
 
 def _find_staged(changes: ChangeSet, item: RequestedBinding) -> ActiveBinding | None:

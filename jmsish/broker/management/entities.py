@@ -118,7 +118,7 @@ def coerce(value: Any, expected: type) -> Any:
 
 
 class TopicEntity(EntityType["ManagedBroker"]):
-    """Topics that have been declared: exchanges of the type topic."""
+    """Declared topics, that is, topic exchanges."""
 
     name = "topic"
     operations = ("CREATE", "READ", "DELETE")

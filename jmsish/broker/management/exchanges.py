@@ -140,7 +140,7 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
                 settings[key] = coerce(value, _setting_type(key))
         if len(types) > 1:
             raise ManagementError(
-                BAD_REQUEST, f"the exchange can be of one type only, not {' and '.join(sorted(types))}"
+                BAD_REQUEST, f"conflicting exchange types {' and '.join(sorted(types))}: give only one"
             )
         return (types.pop() if types else None), settings
 
@@ -203,7 +203,7 @@ class BindingEntity(EntityType["ManagedBroker"]):
         if len(matches) > 1:
             listed = " and ".join(f"the {other.target!r} with the key {other.binding.key!r}" for other in matches)
             raise ManagementError(
-                CONFLICT, f"{name!r} may be the binding of {listed}: give exchange, queue, key and kind"
+                CONFLICT, f"the name {name!r} is ambiguous, as it matches {listed}: give exchange, queue, key and kind"
             )
         exchange.table.flush_hits()
         return exchange, matches[0]

@@ -106,7 +106,9 @@ class QueueView:
         now = self._queue.host.now()
         snapshot: list[tuple[bytes | int, int, float]] = []
         for payload, history in self._queue.messages(acquired):
-            content = payload or history.body.data or history.body.id if isinstance(history, StoredHistory) else payload
+            content: bytes | int = payload
+            if not payload and isinstance(history, StoredHistory):
+                content = history.body.data or history.body.id  # the id, if the body is only on disk
             snapshot.append((content, 0, 0.0) if history is None else (content, history.count, history.expires))
 
         def resolve() -> Iterator[bytes]:
@@ -250,10 +252,10 @@ class SubscriptionView:
         set_field = object.__setattr__
         for name in ("name", "client_id", "durable", "shared"):
             set_field(self, name, getattr(subscription, name))
-        content, queue = subscription.spec, subscription.queue
-        set_field(self, "topic", content.topic)
-        set_field(self, "selector", content.selector)
-        set_field(self, "no_local", content.no_local)
+        spec, queue = subscription.spec, subscription.queue
+        set_field(self, "topic", spec.topic)
+        set_field(self, "selector", spec.selector)
+        set_field(self, "no_local", spec.no_local)
         set_field(self, "queue", queue.name)
         set_field(self, "depth", queue.depth)
         set_field(self, "consumers", len(queue.consumers))

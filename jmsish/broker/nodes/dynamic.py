@@ -188,7 +188,7 @@ class Lifetime:
         return not (self.queue.consumers or self.queue.producers)
 
     def top_up(self) -> None:
-        """Recheck after a message has left the queue."""
+        """Recheck after a message has left the queue, which calls this method on its blocked producers."""
         self.schedule_check()
 
     def queue_deleted(self) -> None:

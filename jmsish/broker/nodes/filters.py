@@ -54,7 +54,7 @@ _SUPPORTED_KINDS: Final = {DIRECT: (DIRECT, TOPIC, PLAIN), TOPIC: (TOPIC, PLAIN)
 _QUEUE_KINDS: Final = (DIRECT, TOPIC, PLAIN)
 DEFAULT_KEYS: Final = {DIRECT: "", TOPIC: ANY, HEADERS: "", FANOUT: ""}
 """The binding key, by exchange type, of a subscription that specifies none."""
-_EVERYTHING: Final = {X_MATCH: "all"}
+_MATCH_ALL: Final = {X_MATCH: "all"}
 _DEFAULT_SUBJECT: Final = Symbol("default-subject-filter")
 _DEFAULT_HEADERS: Final = Symbol("default-headers-filter")
 _FILTER: Final = {Symbol("field"): Symbol("filter")}
@@ -99,7 +99,7 @@ class Filters:
     granted: Mapping[Any, Any] = field(default_factory=dict)
     """The accepted filters, with the keys and descriptors that the peer used."""
     binding_filters: tuple[BindingFilter, ...] = ()
-    """Filters that depend on the node. :meth:`at_queue` and :meth:`at_exchange` resolve them."""
+    """Filters that depend on the node. :meth:`for_queue` and :meth:`for_exchange` resolve them."""
 
     @classmethod
     def parse(cls, requested: Mapping[Any, Any] | None) -> Filters:
@@ -141,7 +141,7 @@ class Filters:
         }  # fmt: skip
         return replace(self, no_local=False, granted=granted)
 
-    def at_queue(self) -> Filters:
+    def for_queue(self) -> Filters:
         """Return the filters in effect at a queue, where a key or pattern selects by subject."""
         binding_filter = self._first(_QUEUE_KINDS)
         if binding_filter is None:
@@ -150,7 +150,7 @@ class Filters:
         size = self.size + len(str(binding_filter.value))
         return replace(self, selects=_both(_by_subject(binding_filter), self.selects), size=size, granted=granted)
 
-    def at_exchange(self, type: str, key: str | None) -> tuple[Filters, tuple[SubscriptionBinding, ...]]:
+    def for_exchange(self, type: str, key: str | None) -> tuple[Filters, tuple[SubscriptionBinding, ...]]:
         """Return the filters in effect at an exchange and the resulting bindings.
 
         The ``key`` from the address and a filter give one binding each. With neither, the default for the exchange
@@ -163,7 +163,7 @@ class Filters:
                 _as_direct_filter(binding_filter) if type == DIRECT else binding_filter.filter
             )
         if type == HEADERS:
-            arguments = _EVERYTHING if binding_filter is None else binding_filter.value
+            arguments = _MATCH_ALL if binding_filter is None else binding_filter.value
             if binding_filter is None:
                 granted[_DEFAULT_HEADERS] = Described(_NAMES[HEADERS], dict(arguments))
             return replace(self, granted=granted), (

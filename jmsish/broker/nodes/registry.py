@@ -92,7 +92,7 @@ class NodeRegistry:
             raise Rejection(NOT_FOUND, f"there is no queue {address!r}")
         if not permissions.may_create:
             raise Rejection(
-                UNAUTHORIZED_ACCESS, f"there is no queue {address!r}, and it may not be created (may_create)"
+                UNAUTHORIZED_ACCESS, f"there is no queue {address!r}, and the user may not create one (may_create)"
             )
         self.check_queue_limit()
         return self._create(address, self._default_settings(address))
@@ -101,7 +101,7 @@ class NodeRegistry:
         """Reject a new queue if ``max_queues`` is reached. Dead-letter queues are created without this check."""
         limit = self.config.max_queues
         if limit and len(self.queues) >= limit:
-            raise Rejection(RESOURCE_LIMIT_EXCEEDED, f"there are {len(self.queues)} queues, and max_queues is {limit}")
+            raise Rejection(RESOURCE_LIMIT_EXCEEDED, f"the broker has {len(self.queues)} queues; max_queues is {limit}")
 
     def exchange_of(self, address: str, capability: str) -> tuple[Exchange, str | None] | None:
         """Return the exchange and key of an address, or None for a queue. Never create anything."""
@@ -153,7 +153,7 @@ class NodeRegistry:
         return Queue(f"{TEMPORARY}{token_hex(16)}", DEFAULT_SETTINGS, self._host, owner)
 
     def create_reserved(self, name: str) -> Queue:
-        """Create a subscription's or a recovered queue, without checking its name or ``max_queues``."""
+        """Create a queue for a subscription or during recovery, without checking its name or ``max_queues``."""
         return self._create(name, DEFAULT_SETTINGS)
 
     def delete(self, queue: Queue) -> None:

@@ -175,7 +175,8 @@ class Subscriptions:
     def shared_size(self) -> int:
         """Estimate the bytes that are counted more than once in the sizes of the queues.
 
-        Equal subscriptions get the same ``bytes`` objects, so the longest backlog contains the others.
+        Subscriptions with the same `SubscriptionSpec` share their message bodies, so only the largest backlog among
+        them uses memory.
         """
         backlogs: dict[SubscriptionSpec, list[int]] = {}
         for subscription in self:
@@ -280,7 +281,9 @@ class Subscriptions:
             kind = "shared" if existing.shared else "not shared"
             raise Rejection(PRECONDITION_FAILED, f"the subscription {existing.name!r} already exists and is {kind}")
         if existing.is_active and not shared:
-            raise Rejection(RESOURCE_LOCKED, f"the subscription {existing.name!r} has a consumer, and is not shared")
+            raise Rejection(
+                RESOURCE_LOCKED, f"the subscription {existing.name!r} is not shared and already has a consumer"
+            )
         if existing.spec == spec:
             return True
         if existing.is_active:
@@ -331,7 +334,7 @@ class Subscriptions:
             raise Rejection(
                 RESOURCE_LOCKED,
                 f"{subscription.queue.acquired} messages of the subscription {subscription.name!r} "
-                "are not acknowledged, or belong to a transaction that is open",
+                "are not acknowledged or belong to an open transaction: acknowledge or commit them first",
             )
         self.delete(subscription)
 

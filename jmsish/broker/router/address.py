@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from jmsish.broker.router.egress import Egress
     from jmsish.broker.router.forwarding import ForwardedMessage
     from jmsish.broker.router.ingress import Branch, Ingress
-    from jmsish.broker.router.interfaces import LinkHost, RouterContext
+    from jmsish.broker.router.interfaces import RouterContext, RouterLinkHost
     from jmsish.codec.states import AmqpError
 
 
@@ -47,7 +47,7 @@ class Address:
         self.receivers: list[Egress] = []
         self.branches: dict[Branch, None] = {}
         self.deliveries_in = self.deliveries_out = 0
-        self.owner: LinkHost | None = None
+        self.owner: RouterLinkHost | None = None
         """For a dynamic address, the connection that created it and may therefore use it regardless of policy."""
         self._round_robin = 0
         self._scheduled = False
@@ -63,7 +63,7 @@ class Address:
 
     # --- receivers and senders
 
-    def is_reachable(self, exclude: LinkHost | None = None) -> bool:
+    def is_reachable(self, exclude: RouterLinkHost | None = None) -> bool:
         """Return whether there is a receiver, locally or through any neighbour except ``exclude``."""
         return self.node.routing_table.distance(self.key, exclude) is not None
 

@@ -19,7 +19,7 @@ from jmsish.broker.links.authorization import LinkDenied, check_link_limits
 from jmsish.broker.router.authorization import check_length
 from jmsish.broker.router.control import CONTROL, ControlReceiver
 from jmsish.broker.router.egress import Egress
-from jmsish.broker.router.ingress import STREAM_FROM, Ingress
+from jmsish.broker.router.ingress import STREAM_THRESHOLD, Ingress
 from jmsish.broker.router.management import RequestLink, attach_response_link
 from jmsish.broker.router.relay import RelayIn
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
@@ -109,7 +109,7 @@ def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Contr
     link.snd_settle_mode = link.remote_snd_settle_mode
     if _is_management(connection, target, connection.permissions.targets):
         return RequestLink(connection, link)
-    link.stream_threshold = STREAM_FROM
+    link.stream_threshold = STREAM_THRESHOLD
     if target.address is None and not target.dynamic:
         if connection.is_neighbour:
             raise Rejection(INVALID_FIELD, "a link from a neighbour requires a target address", {"field": "target"})
@@ -144,7 +144,7 @@ def _resolve_address(
     if terminus.dynamic:
         if not connection.permissions.allow_dynamic_source:
             raise LinkDenied("not permitted to create dynamic nodes (allow_dynamic_source)")
-        created = connection.node.address(connection.node.new_address())
+        created = connection.node.address(connection.node.new_dynamic_name())
         created.owner = connection
         return created.name
     name = terminus.address
@@ -155,7 +155,7 @@ def _resolve_address(
         raise Rejection(NOT_FOUND, f"address {name!r} not found: names starting with '$' are reserved")
     if connection.is_neighbour:
         return name  # Already authorized by the router that the client is connected to.
-    known = connection.node.known_address(name)
+    known = connection.node.find_address(name)
     is_own = known is not None and known.owner is connection
     if not is_permitted(name) and not is_own:
         raise LinkDenied(f"not permitted to {verb} {name!r}")

@@ -17,16 +17,16 @@ from jmsish.codec.message import USER_ID
 from jmsish.codec.message.sections import bare_offset, check_order, property_at
 
 if TYPE_CHECKING:
-    from jmsish.broker.router.interfaces import LinkHost
+    from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.engine.native.delivery import Delivery
 
 
-def checks_user_id(connection: LinkHost) -> bool:
+def checks_user_id(connection: RouterLinkHost) -> bool:
     """Return whether the user-id of each message must match the connection's user."""
     return not (connection.is_neighbour or connection.is_broker or connection.permissions.allow_user_id_proxy)
 
 
-def check_user(connection: LinkHost, delivery: Delivery) -> None:
+def check_user(connection: RouterLinkHost, delivery: Delivery) -> None:
     """Reject a message with another user's id, or with misordered sections that could hide one."""
     user = read_field(delivery, USER_ID, "user-id")
     if user is not None and user != connection.permissions.user.encode():
@@ -60,7 +60,7 @@ def check_length(address: str) -> None:
         raise Rejection(INVALID_FIELD, f"address too long: routers allow at most {ADDRESS_LIMIT} bytes")
 
 
-def check_to(connection: LinkHost, to: str, tag: bytes) -> None:
+def check_to(connection: RouterLinkHost, to: str, tag: bytes) -> None:
     """Validate and authorize the ``to`` address of a message sent on an anonymous link.
 
     An address that a link route relays to a broker is rejected: the broker's outcome can only be relayed over a link to
@@ -78,7 +78,7 @@ def check_to(connection: LinkHost, to: str, tag: bytes) -> None:
         raise Rejection(NOT_IMPLEMENTED, text, {"delivery-tag": tag})
 
 
-def may_send(connection: LinkHost, address: str) -> bool:
+def may_send(connection: RouterLinkHost, address: str) -> bool:
     """Return whether the client's permissions cover the address, or the client created it dynamically."""
-    known = connection.node.known_address(address)
+    known = connection.node.find_address(address)
     return (known is not None and known.owner is connection) or connection.permissions.may_send_to(address)

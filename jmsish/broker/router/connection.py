@@ -1,7 +1,7 @@
 """A router's connection to a client, a neighbouring router or the broker of a link route.
 
-Engine events are processed in frame order. ``link.context`` is the local endpoint of a link, and ``session.context`` is
-the list of the session's endpoints.
+Engine events are processed in frame order. Each link has an *endpoint*, the object that handles its events (see
+`LinkEndpoint`). It is stored in ``link.context``, and ``session.context`` lists the endpoints of a session.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.limits import MAX_UINT
 from jmsish.broker.links.authorization import LinkDenied, record_link_denied
+from jmsish.broker.links.coordinator import SETTLE_SECOND
 from jmsish.broker.router.attach import accept_link
 from jmsish.broker.router.connectors import Connector
 from jmsish.broker.router.control import (
@@ -29,7 +30,15 @@ from jmsish.broker.router.ingress import IncomingEndpoint, Ingress
 from jmsish.broker.router.link_routes import RelayConnector
 from jmsish.broker.router.management import execute_request
 from jmsish.broker.router.relay import RelayIn
-from jmsish.broker.router.roles import CAPABILITIES, EDGE, INTER_ROUTER, NORMAL, Hello, read_hello, validate_neighbour
+from jmsish.broker.router.roles import (
+    CAPABILITIES,
+    EDGE,
+    INTER_ROUTER,
+    NORMAL,
+    RouterIdentity,
+    read_router_identity,
+    validate_neighbour,
+)
 from jmsish.broker.router.routing_table import ROUTER, RoutingLoopError, join_key
 from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, EngineStateError
@@ -42,7 +51,7 @@ if TYPE_CHECKING:
     from jmsish.broker.links.transactions import Transaction
     from jmsish.broker.router.address import Address
     from jmsish.broker.router.control import Update
-    from jmsish.broker.router.management import ResponseLink
+    from jmsish.broker.router.management import ResponseRoute
     from jmsish.broker.router.node import RouterNode
     from jmsish.engine.native.connection import Engine
     from jmsish.engine.native.delivery import Delivery
@@ -82,21 +91,21 @@ class RouterConnection(BaseConnection):
         self.transactions: dict[bytes, Transaction] = {}
         """Always empty: a client's transactions live at the broker of its link route."""
         self.max_unsettled = maxsize
-        """Limit on unsettled deliveries per session and direction. Neighbours, which carry many clients, have none."""
-        self.neighbour: Hello | None = None
+        """Limit on unsettled deliveries per session and direction. It does not apply to neighbouring routers."""
+        self.neighbour: RouterIdentity | None = None
         self.control_sender: ControlSender | None = None
         self.control_receiver: ControlReceiver | None = None
-        self.reply_links: dict[str, ResponseLink] = {}
+        self.reply_links: dict[str, ResponseRoute] = {}
         """Links that receive management responses, by target address."""
         self.sessions: list[EngineSession] = []
         self._relay_sessions: dict[EngineSession, Callable[[AmqpError], None]] = {}
         """Sessions begun for link routes, each with the callback that reports its loss."""
-        self._held: dict[Callable[[], None], None] = {}
-        self._stalled: dict[Callable[[], None], None] = {}
-        self._links = 0
+        self._after_input: dict[Callable[[], None], None] = {}
+        self._after_output: dict[Callable[[], None], None] = {}
+        self._egress_count = 0
 
     def __repr__(self) -> str:
-        description = f"router {self.neighbour.router!r}" if self.neighbour else f"client {self.container_id!r}"
+        description = f"router {self.neighbour.id!r}" if self.neighbour else f"client {self.container_id!r}"
         return f"<RouterConnection {self.number} {description} {self.peer}>"
 
     @property
@@ -111,7 +120,7 @@ class RouterConnection(BaseConnection):
 
     @property
     def max_message_size(self) -> int:
-        """The size limit in bytes, or 0 (none) if the peer is an interior router, which has already checked sizes."""
+        """The size limit in bytes, or 0 for none. Messages from an interior router have already been checked."""
         trusted = self.is_neighbour and (self.connector is not None or self.neighbour_role == INTER_ROUTER)
         return 0 if trusted else self.permissions.max_message_size
 
@@ -129,9 +138,9 @@ class RouterConnection(BaseConnection):
         if self.engine.has_events:
             self.process_events()
         data = self.engine.take_output()
-        if self._stalled:
-            stalled, self._stalled = self._stalled, {}
-            for resume in stalled:
+        if self._after_output:
+            callbacks, self._after_output = self._after_output, {}
+            for resume in callbacks:
                 resume()
         if self.engine.out_size:
             self.schedule_output()
@@ -144,17 +153,17 @@ class RouterConnection(BaseConnection):
 
     def after_output(self, resume: Callable[[], None]) -> None:
         """Call ``resume`` after the driver has taken the pending output, which frees buffer space."""
-        self._stalled[resume] = None
+        self._after_output[resume] = None
         self.schedule_output()
 
     def after_input(self, resume: Callable[[], None]) -> None:
         """Call ``resume`` after the next input, which may settle deliveries or open a window."""
-        self._held[resume] = None
+        self._after_input[resume] = None
 
     def after_batch(self) -> None:
-        if self._held:
-            held, self._held = self._held, {}
-            for resume in held:
+        if self._after_input:
+            callbacks, self._after_input = self._after_input, {}
+            for resume in callbacks:
                 resume()
 
     # --- open handshake
@@ -179,20 +188,20 @@ class RouterConnection(BaseConnection):
         if connector is not None and any(event[0] == events.CLOSED for event in self._batch):
             return  # The peer rejected the connection; its close frame carries the reason.
         try:
-            hello = read_hello(remote)
+            peer_router = read_router_identity(remote)
         except ValueError as error:
             self.reject(str(error), "amqp:invalid-field")
             return
-        if connector is None and hello is not None:
-            engine.offered_capabilities = (CAPABILITIES[hello.role],)
-        reason = self._rejection_reason(hello)
+        if connector is None and peer_router is not None:
+            engine.offered_capabilities = (CAPABILITIES[peer_router.role],)
+        reason = self._rejection_reason(peer_router)
         if reason is not None:
             self.reject(reason)
         elif connector is not None:
-            self._add_neighbour(hello)
+            self._add_neighbour(peer_router)
             connector.opened()
-        elif self.node.admit(self, NORMAL if hello is None else hello.role):
-            if hello is None:
+        elif self.node.admit(self, NORMAL if peer_router is None else peer_router.role):
+            if peer_router is None:
                 engine.channel_max = self.node.config.limits.max_sessions - 1
             else:
                 # A neighbour carries the sessions and links of many clients, and enforces their limits itself.
@@ -200,28 +209,28 @@ class RouterConnection(BaseConnection):
                     self.permissions, max_sessions=0, max_session_window=0, max_senders=None, max_receivers=None
                 )
             self.open_with_limits()
-            self._add_neighbour(hello)
+            self._add_neighbour(peer_router)
 
-    def _rejection_reason(self, hello: Hello | None) -> str | None:
+    def _rejection_reason(self, peer_router: RouterIdentity | None) -> str | None:
         """Return why the peer does not fit the connection's role or the network, or None if it does."""
         node, connector = self.node, self.connector
         role = self.listener_role if connector is None else connector.role
-        if hello is None:
+        if peer_router is None:
             if role in (None, NORMAL):
                 return None
             if connector is not None:
                 return f"peer {self.container_id!r} is not a router"
             return f"this listener accepts only routers in the role {role!r}"
         text = validate_neighbour(
-            hello,
+            peer_router,
             router=node.router,
             mode=node.mode,
-            role=hello.role if role is None else role,
-            dialled=connector is not None,
+            role=peer_router.role if role is None else role,
+            is_initiator=connector is not None,
             has_uplink=node.uplink is not None,
         )
-        if text is None and node.routing_table.distance(ROUTER + hello.router) is not None:
-            return self._describe_loop(hello.router)
+        if text is None and node.routing_table.distance(ROUTER + peer_router.id) is not None:
+            return self._describe_loop(peer_router.id)
         return text
 
     def _describe_loop(self, router: str) -> str:
@@ -230,20 +239,20 @@ class RouterConnection(BaseConnection):
             "the network would contain a loop, or two routers have the same id"
         )
 
-    def _add_neighbour(self, hello: Hello | None) -> None:
+    def _add_neighbour(self, peer_router: RouterIdentity | None) -> None:
         """If the peer is a router, register it and start advertising routes to it."""
-        if hello is None:
+        if peer_router is None:
             return
         node, engine = self.node, self.engine
-        self.neighbour = hello
+        self.neighbour = peer_router
         engine.limits = replace(engine.limits, max_links=MAX_UINT)  # A neighbour carries many clients' links.
         node.routing_table.add_neighbour(self)
         node.neighbours[self] = None
-        node.routes_changed(node.routing_table.learn(self, {ROUTER + hello.router: 0}, ()))
+        node.routes_changed(node.routing_table.learn(self, {ROUTER + peer_router.id: 0}, ()))
         if isinstance(self.connector, Connector):
-            self.connector.router = hello.router
+            self.connector.router = peer_router.id
         else:
-            node.routing_table.add_local(join_key(hello.role, hello.router, node.router))
+            node.routing_table.add_local(join_key(peer_router.role, peer_router.id, node.router))
         session = self._new_session()
         self.control_sender = ControlSender(self, session)
         session.context.append(self.control_sender)
@@ -261,9 +270,9 @@ class RouterConnection(BaseConnection):
 
     def apply_update(self, update: Update) -> None:
         """Validate a neighbour's route update and apply it to the routing table."""
-        hello = self.neighbour
-        is_edge = hello is not None and hello.mode == EDGE
-        problem = validate_edge_update(update, hello.router) if hello is not None and is_edge else None
+        peer_router = self.neighbour
+        is_edge = peer_router is not None and peer_router.mode == EDGE
+        problem = validate_edge_update(update, peer_router.id) if peer_router is not None and is_edge else None
         limit = EDGE_KEYS_LIMIT if is_edge else KEYS_LIMIT
         if problem is None and self.node.routing_table.count(self) + len(update.add) > limit:
             problem = f"too many addresses and routes: a neighbour may advertise at most {limit}"
@@ -294,10 +303,10 @@ class RouterConnection(BaseConnection):
         except EngineStateError:
             assert self.control_sender is not None
             session = self.control_sender.link.session
-        self._links += 1
+        self._egress_count += 1
         try:
             link = session.sender(
-                f"{self.node.router}:{self.number}:{self._links}",
+                f"{self.node.router}:{self.number}:{self._egress_count}",
                 source=Source(address=address.name),
                 target=Target(address=address.name, capabilities=("topic",) if address.is_multicast else ()),
                 rcv_settle_mode=incoming.rcv_settle_mode,
@@ -318,7 +327,7 @@ class RouterConnection(BaseConnection):
         return session
 
     def end_session(self, session: EngineSession) -> None:
-        """End a session from :meth:`begin_session`."""
+        """End a session that :meth:`begin_session` created."""
         self._relay_sessions.pop(session, None)
         if session in self.sessions:
             self.sessions.remove(session)
@@ -328,7 +337,7 @@ class RouterConnection(BaseConnection):
             self.schedule_output()
 
     def remove_egress(self, link: Link) -> None:
-        """Remove a link from :meth:`open_egress`, and end its session if that is now empty."""
+        """Remove a link that :meth:`open_egress` created, and end its session if that is now empty."""
         session = link.session
         if session.context and link.context in session.context:
             session.context.remove(link.context)
@@ -394,7 +403,7 @@ class RouterConnection(BaseConnection):
     def _delivered(self, link: Link, delivery: Delivery) -> None:
         endpoint: Ingress | ControlReceiver | RelayIn | None = link.context
         if endpoint is not None and not endpoint.ended:
-            if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.max_unsettled:
+            if link.rcv_settle_mode == SETTLE_SECOND and len(link.session.incoming) > self.max_unsettled:
                 self._fail_unsettled_limit(link.session)
                 return
             endpoint.delivered(delivery)
@@ -407,7 +416,7 @@ class RouterConnection(BaseConnection):
         session.fail(AmqpError(RESOURCE_LIMIT_EXCEEDED, text))
 
     def record_dropped(self, session: EngineSession, where: str, state: Any) -> None:
-        """Handle a transfer or outcome that was dropped because its link or session had ended.
+        """Handle a transfer or outcome that was dropped because its link or session, named by ``where``, had ended.
 
         If the dropped frame belonged to a transaction, force a rollback: the broker never sees the frame and would
         commit the rest.
@@ -436,7 +445,7 @@ class RouterConnection(BaseConnection):
         endpoint = link.context
         # A delivery that has completed in the meantime also gets a DELIVERED event.
         if isinstance(endpoint, IncomingEndpoint) and not endpoint.ended:
-            if link.rcv_settle_mode == 1 and len(link.session.incoming) > self.max_unsettled:
+            if link.rcv_settle_mode == SETTLE_SECOND and len(link.session.incoming) > self.max_unsettled:
                 self._fail_unsettled_limit(link.session)
             elif not delivery.complete:
                 endpoint.stream_started(delivery)
@@ -525,7 +534,7 @@ class RouterConnection(BaseConnection):
         sessions, self.sessions = self.sessions, []
         for session in sessions:
             self._lose_session(session, AmqpError("amqp:not-found", f"the route to the broker was lost: {reason}"))
-        for table in (self._stalled, self._held, self.reply_links):
+        for table in (self._after_output, self._after_input, self.reply_links):
             table.clear()
         self.control_sender = self.control_receiver = None
         if self.connector is not None:

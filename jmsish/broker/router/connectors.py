@@ -117,7 +117,7 @@ class Connector:
         """Record that the peer accepted the connection."""
         if self._advance(OPENED):
             self._delay, self.error = 0.0, ""
-            self.node.link_routes.announce(self)
+            self.node.link_routes.advertise(self)
             _log.info("the router %r is connected to %s", self.node.router, self.redacted_url)
 
     def lost(self, reason: str) -> None:

@@ -18,7 +18,7 @@ from jmsish.codec.termini import Source, Target
 from jmsish.types import Described, UInt
 
 if TYPE_CHECKING:
-    from jmsish.broker.router.interfaces import LinkHost
+    from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
@@ -103,7 +103,7 @@ class ControlSender:
 
     __slots__ = ("_number", "connection", "link")
 
-    def __init__(self, connection: LinkHost, session: EngineSession) -> None:
+    def __init__(self, connection: RouterLinkHost, session: EngineSession) -> None:
         self.connection = connection
         self._number = 0
         router = connection.node.router
@@ -142,7 +142,7 @@ class ControlReceiver:
 
     __slots__ = ("_number", "_on_update", "connection", "link", "ended")
 
-    def __init__(self, connection: LinkHost, link: Link, on_update: Callable[[Update], None]) -> None:
+    def __init__(self, connection: RouterLinkHost, link: Link, on_update: Callable[[Update], None]) -> None:
         self._on_update = on_update
         self.connection = connection
         self.link = link

@@ -19,7 +19,7 @@ from jmsish.engine.native.transfers import OutgoingStream
 if TYPE_CHECKING:
     from jmsish.broker.router.forwarding import Upstream
     from jmsish.broker.router.ingress import Branch
-    from jmsish.broker.router.interfaces import LinkHost
+    from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
@@ -51,7 +51,7 @@ class Egress:
 
     __slots__ = ("address", "streaming", "branch", "connection", "stopped", "is_local", "link", "queue")
 
-    def __init__(self, connection: LinkHost, link: Link, address: MessageSource, *, is_local: bool) -> None:
+    def __init__(self, connection: RouterLinkHost, link: Link, address: MessageSource, *, is_local: bool) -> None:
         self.connection = connection
         self.link = link
         self.address = address

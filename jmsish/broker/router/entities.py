@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from jmsish.broker.router.node import RouterNode
 
 
-class RouterType(EntityType["RouterNode"]):
+class RouterEntity(EntityType["RouterNode"]):
     """The routers of the network. Remote routers have only a name and a hop count."""
 
     name = "router"
@@ -57,7 +57,7 @@ class RouterType(EntityType["RouterNode"]):
         }
 
 
-class JoinType(EntityType["RouterNode"]):
+class JoinEntity(EntityType["RouterNode"]):
     """The connections between routers, that is, the edges of the network's tree."""
 
     name = "join"
@@ -71,7 +71,7 @@ class JoinType(EntityType["RouterNode"]):
         return {**self.identify(name), **asdict(entity)}
 
 
-class NeighbourType(EntityType["RouterNode"]):
+class NeighbourEntity(EntityType["RouterNode"]):
     """The neighbours of this router."""
 
     name = "neighbour"
@@ -83,12 +83,12 @@ class NeighbourType(EntityType["RouterNode"]):
         return views.neighbours(broker)
 
     def describe(self, entity: views.NeighbourView) -> dict[str, Any]:
-        found = asdict(entity)
-        name = found.pop("router")
-        return {**self.identify(name), "hops": 1, **found}
+        attributes = asdict(entity)
+        name = attributes.pop("router")
+        return {**self.identify(name), "hops": 1, **attributes}
 
 
-class AddressType(EntityType["RouterNode"]):
+class AddressEntity(EntityType["RouterNode"]):
     """The addresses, outside link routes, that have a receiver anywhere in the network or a sender on this router."""
 
     name = "address"
@@ -98,21 +98,21 @@ class AddressType(EntityType["RouterNode"]):
     )  # fmt: skip
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
-        found = views.address(broker, name)
-        if found is None:
+        view = views.address(broker, name)
+        if view is None:
             raise ManagementError(NOT_FOUND, f"address {name!r} not found: it has no receiver and no local sender")
-        return self.describe(found)
+        return self.describe(view)
 
     def entities(self, broker: RouterNode) -> Iterable[views.AddressView]:
         return views.addresses(broker)
 
     def describe(self, entity: views.AddressView) -> dict[str, Any]:
-        found = asdict(entity)
-        found["towards"] = list(entity.towards)
-        return {"identity": entity.name, "type": self.name, **found}
+        attributes = asdict(entity)
+        attributes["towards"] = list(entity.towards)
+        return {"identity": entity.name, "type": self.name, **attributes}
 
 
-class LinkRouteType(EntityType["RouterNode"]):
+class LinkRouteEntity(EntityType["RouterNode"]):
     """The link routes of all routers; ``up`` while their broker can be reached."""
 
     name = "link_route"
@@ -120,7 +120,7 @@ class LinkRouteType(EntityType["RouterNode"]):
 
     def entities(self, broker: RouterNode) -> Iterable[tuple[str, str, int, bool]]:
         routes = broker.link_routes
-        return [(*route, routes.is_open(route[1])) for route in sorted(routes.routes())]
+        return [(*route, routes.is_reachable(route[1])) for route in sorted(routes.routes())]
 
     def describe(self, entity: tuple[str, str, int, bool]) -> dict[str, Any]:
         prefix, broker_id, hops, is_up = entity
@@ -130,7 +130,7 @@ class LinkRouteType(EntityType["RouterNode"]):
         return {**self.identify(name), **where}
 
 
-class ConnectorType(EntityType["RouterNode"]):
+class ConnectorEntity(EntityType["RouterNode"]):
     """Outbound connectors. URLs are shown without passwords."""
 
     name = "connector"
@@ -152,7 +152,7 @@ class ConnectorType(EntityType["RouterNode"]):
         }
 
 
-class RouterConnectionType(EntityType["RouterNode"]):
+class RouterConnectionEntity(EntityType["RouterNode"]):
     """Open connections, named by number. DELETE requires ``may_manage = true``."""
 
     name = "connection"
@@ -174,7 +174,7 @@ class RouterConnectionType(EntityType["RouterNode"]):
             **describe_connection(entity, entity.permissions),
             **self.identify(str(entity.number)),
             "role": entity.neighbour_role,
-            "router": None if entity.neighbour is None else entity.neighbour.router,
+            "router": None if entity.neighbour is None else entity.neighbour.id,
         }
         return {key: attributes[key] for key in self.attributes}
 
@@ -185,7 +185,7 @@ class RouterConnectionType(EntityType["RouterNode"]):
         raise ManagementError(NOT_FOUND, f"connection {name!r} not found")
 
 
-class LinkType(EntityType["RouterNode"]):
+class LinkEntity(EntityType["RouterNode"]):
     """The links of this router's connections, as seen from the router."""
 
     name = "link"
@@ -203,6 +203,6 @@ class LinkType(EntityType["RouterNode"]):
 
 
 ENTITY_TYPES: Final[tuple[EntityType[Any], ...]] = (
-    RouterType(), NeighbourType(), JoinType(), AddressType(), LinkRouteType(), ConnectorType(), RouterConnectionType(),
-    LinkType(), PolicyEntity(), VhostEntity(), GroupEntity(),
+    RouterEntity(), NeighbourEntity(), JoinEntity(), AddressEntity(), LinkRouteEntity(), ConnectorEntity(),
+    RouterConnectionEntity(), LinkEntity(), PolicyEntity(), VhostEntity(), GroupEntity(),
 )  # fmt: skip

@@ -33,19 +33,19 @@ from jmsish.engine.native.transfers import IncomingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.address import Address
-    from jmsish.broker.router.interfaces import LinkHost
+    from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
 
 WINDOW = 250
 """Maximum number of waiting or unsettled messages per link."""
-STREAM_FROM = 1 << 14
+STREAM_THRESHOLD = 1 << 14
 """Size in bytes from which a message is forwarded while it is still arriving."""
 LINGER = 0.2
 """Seconds for which a sender keeps its credit after a connection loss removed the route.
 
-Messages sent meanwhile are released instead of reaching the next connection. A run of oversized messages therefore
-closes an edge router's connection to its interior router once, not once per message.
+An oversized message closes an edge router's connection to its interior router. Messages sent during this time are
+released, so a run of oversized messages does not close the new connection as well.
 """
 RETRY_DELAY = 1.0
 """Seconds before retrying a neighbour that rejected a link, unless the route changes earlier."""
@@ -58,7 +58,7 @@ NO_CREDIT, OPEN, LINGERING = range(3)
 class Branch:
     """The traffic from one incoming link to one address, with its own onward link to each neighbour."""
 
-    __slots__ = ("_refused", "address", "in_flight", "ingress", "is_ready", "nearest", "onward", "waiting")
+    __slots__ = ("_suspended", "address", "in_flight", "ingress", "is_ready", "nearest", "onward", "waiting")
 
     def __init__(self, ingress: Ingress, address: Address) -> None:
         self.ingress = ingress
@@ -67,15 +67,15 @@ class Branch:
         self.is_ready = False
         """Whether the address has scheduled this branch for dispatch."""
         self.in_flight = 0
-        self.onward: dict[LinkHost, Egress] = {}
+        self.onward: dict[RouterLinkHost, Egress] = {}
         self.nearest: list[Egress] | None = None
         """Cached links to the nearest neighbours. Cleared when the routes change."""
-        self._refused: dict[LinkHost, DeliveryState] = {}
+        self._suspended: dict[RouterLinkHost, DeliveryState] = {}
         """Neighbours that recently rejected or ended the onward link, with the outcome to give to messages."""
         address.branches[self] = None
 
     @property
-    def origin(self) -> LinkHost | None:
+    def origin(self) -> RouterLinkHost | None:
         """The neighbour that sends these messages. They are never routed back to it."""
         connection = self.ingress.connection
         return connection if connection.is_neighbour else None
@@ -83,15 +83,15 @@ class Branch:
     @property
     def is_reachable(self) -> bool:
         address = self.address
-        if not self._refused:
+        if not self._suspended:
             return address.is_reachable(self.origin)
         return bool(address.receivers) or any(True for _ in self.routes())
 
-    def routes(self) -> Iterator[tuple[int, LinkHost]]:
+    def routes(self) -> Iterator[tuple[int, RouterLinkHost]]:
         """Yield the hop count and neighbour of each usable route."""
         address = self.address
         for route in address.node.routing_table.routes(address.key, self.origin):
-            if route[1] not in self._refused:
+            if route[1] not in self._suspended:
                 yield route
 
     def arrived(self, delivery: Delivery) -> None:
@@ -108,18 +108,18 @@ class Branch:
                 return
         message = ForwardedMessage(self, delivery)
         if not self.is_reachable:
-            message.return_to_sender(next(iter(self._refused.values()), RELEASED))
+            message.return_to_sender(next(iter(self._suspended.values()), RELEASED))
             return
         address.queue(self, message)
 
-    def link_to(self, neighbour: LinkHost) -> Egress | None:
+    def link_to(self, neighbour: RouterLinkHost) -> Egress | None:
         """Return the onward link to a neighbour, opening it on first use, or None if it cannot be opened."""
         egress = self.onward.get(neighbour)
         if egress is None or egress.stopped:
             try:
                 egress = neighbour.open_egress(self.address, self.ingress.link)
             except EngineStateError as error:
-                self._refuse(neighbour, AmqpError(RESOURCE_LIMIT_EXCEEDED, str(error)))
+                self._suspend(neighbour, AmqpError(RESOURCE_LIMIT_EXCEEDED, str(error)))
                 return None
             self.onward[neighbour] = egress
             egress.branch = self
@@ -137,7 +137,7 @@ class Branch:
         neighbour = egress.connection
         if self.onward.get(neighbour) is egress:
             del self.onward[neighbour]
-        self._refuse(neighbour, error)
+        self._suspend(neighbour, error)
 
     def onward_detached(self, egress: Egress) -> None:
         """Forget an onward link that the neighbour detached after use. The next message opens a new one."""
@@ -147,20 +147,20 @@ class Branch:
         if self.waiting:
             self.address.wake_for(self)
 
-    def _refuse(self, neighbour: LinkHost, error: AmqpError | None) -> None:
+    def _suspend(self, neighbour: RouterLinkHost, error: AmqpError | None) -> None:
         node = self.address.node
         self.nearest = None
-        if neighbour in self._refused:
+        if neighbour in self._suspended:
             return
-        state = self._refused[neighbour] = RELEASED if error is None else Rejected(error)
+        state = self._suspended[neighbour] = RELEASED if error is None else Rejected(error)
         node.log_rejected_link(neighbour, self.address.name, error)
         node.call_at(node.now() + RETRY_DELAY, self)
         self._reevaluate(state, connection_lost=error is None)
 
     def on_timer(self, now: float) -> None:
         """Retry the neighbours that rejected a link."""
-        if self._refused:
-            self._refused.clear()
+        if self._suspended:
+            self._suspended.clear()
             self._reevaluate(RELEASED, connection_lost=False)
 
     def nearest_links(self) -> list[Egress]:
@@ -178,7 +178,7 @@ class Branch:
 
     def routes_changed(self, *, connection_lost: bool) -> None:
         """Apply a route change, releasing waiting messages that no longer have a route."""
-        self._refused.clear()
+        self._suspended.clear()
         routes = {neighbour for _, neighbour in self.routes()}
         self._reevaluate(RELEASED, connection_lost=connection_lost)
         for neighbour, egress in list(self.onward.items()):
@@ -240,7 +240,7 @@ class Branch:
     def close(self) -> None:
         """Close the onward links. No message may be in flight."""
         self.address.remove_branch(self)
-        if self._refused:
+        if self._suspended:
             self.address.node.cancel_timers(self)
         self.nearest = None
         onward, self.onward = self.onward, {}
@@ -254,7 +254,7 @@ class IncomingEndpoint:
 
     __slots__ = ("_checks_user_id", "connection", "ended", "link", "partial")
 
-    def __init__(self, connection: LinkHost, link: Link) -> None:
+    def __init__(self, connection: RouterLinkHost, link: Link) -> None:
         self.connection = connection
         self.link = link
         self.ended = False
@@ -307,7 +307,7 @@ class Ingress(IncomingEndpoint):
 
     __slots__ = ("_branches", "_credit", "_fixed_branch", "_unchecked_branch", "_window", "in_flight")
 
-    def __init__(self, connection: LinkHost, link: Link, address: Address | None) -> None:
+    def __init__(self, connection: RouterLinkHost, link: Link, address: Address | None) -> None:
         super().__init__(connection, link)
         self.in_flight = 0
         self._credit = NO_CREDIT
@@ -422,7 +422,7 @@ class Ingress(IncomingEndpoint):
         if not permissions.may_use_management(permissions.targets):
             raise Rejection(UNAUTHORIZED_ACCESS, f"not permitted to send to {MANAGEMENT!r}")
         if not delivery.complete:
-            text = f"a request larger than {STREAM_FROM} bytes requires a link to {MANAGEMENT!r}"
+            text = f"a request larger than {STREAM_THRESHOLD} bytes requires a link to {MANAGEMENT!r}"
             raise Rejection(NOT_IMPLEMENTED, text)
         self.connection.handle_request(self, delivery)
 

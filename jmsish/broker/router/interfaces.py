@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from jmsish.broker.router.address import Address
     from jmsish.broker.router.egress import Egress
     from jmsish.broker.router.ingress import Ingress
-    from jmsish.broker.router.roles import Hello
+    from jmsish.broker.router.roles import RouterIdentity
     from jmsish.broker.router.routing_table import RoutingTable
     from jmsish.broker.security.permissions import Permissions
     from jmsish.codec.states import AmqpError, DeliveryState
@@ -29,23 +29,23 @@ class RouterContext(TimerService, Protocol):
     """Address lookup, dispatch scheduling and timers."""
 
     router: str
-    routing_table: RoutingTable[LinkHost]
+    routing_table: RoutingTable[RouterLinkHost]
 
     def address(self, name: str) -> Address: ...
-    def known_address(self, name: str) -> Address | None: ...
+    def find_address(self, name: str) -> Address | None: ...
     def is_link_routed(self, name: str) -> bool: ...
     def remove_if_unused(self, address: Address) -> None: ...
     def wake(self, address: Address) -> None: ...
     def schedule_drain(self, egress: Egress) -> None: ...
-    def log_rejected_link(self, connection: LinkHost, address: str, error: AmqpError | None) -> None: ...
+    def log_rejected_link(self, connection: RouterLinkHost, address: str, error: AmqpError | None) -> None: ...
 
 
-class LinkHost(Protocol):
+class RouterLinkHost(Protocol):
     """The connection that a link belongs to."""
 
     engine: Engine
     permissions: Permissions
-    neighbour: Hello | None
+    neighbour: RouterIdentity | None
     max_unsettled: int
     ended: bool
 

@@ -23,7 +23,7 @@ from jmsish.codec.states import AmqpError
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
     from jmsish.broker.router.connectors import Connector
-    from jmsish.broker.router.interfaces import LinkHost
+    from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.broker.router.node import RouterNode
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
@@ -71,7 +71,7 @@ class LinkRoutes:
 
     def __init__(self, node: RouterNode) -> None:
         self._node = node
-        self._paths: dict[tuple[LinkHost, str, str], RelayPath] = {}
+        self._paths: dict[tuple[RouterLinkHost, str, str], RelayPath] = {}
         """The onward connections, keyed by incoming connection, client and broker id.
 
         Including the incoming connection prevents a neighbour from using the path of another neighbour's client.
@@ -79,16 +79,16 @@ class LinkRoutes:
         self._relays: dict[EngineSession, dict[str, RelaySession]] = {}
         self._coordinators: dict[EngineSession, str] = {}
         """The broker id of each session's transaction coordinator."""
-        named = {connector.name for connector in node.config.connectors}
+        configured = {connector.name for connector in node.config.connectors}
         for route in node.config.link_routes:
             node.routing_table.add_local(f"{PREFIX}{route.prefix}{SEPARATOR}{self._broker_id(route.connector)}")
-            if route.connector not in named:
+            if route.connector not in configured:
                 text = "router %r has no connector %r yet; the link route %r requires it"
                 _log.warning(text, node.router, route.connector, route.prefix)
 
     # --- routes
 
-    def announce(self, connector: Connector) -> None:
+    def advertise(self, connector: Connector) -> None:
         """Advertise that the connector's broker is reachable."""
         if self._has_route(connector.name):
             self._node.routing_table.add_local(CONNECTOR + self._broker_id(connector.name))
@@ -104,13 +104,13 @@ class LinkRoutes:
     def _broker_id(self, connector: str) -> str:
         return f"{self._node.router}/{connector}"
 
-    def is_open(self, broker_id: str | None) -> bool:
+    def is_reachable(self, broker_id: str | None) -> bool:
         """Return whether the broker is reachable."""
         return broker_id is not None and self._node.routing_table.distance(CONNECTOR + broker_id) is not None
 
-    def open_routes(self) -> list[tuple[str, str, int]]:
+    def reachable_routes(self) -> list[tuple[str, str, int]]:
         """Return the :meth:`routes` whose broker is reachable."""
-        return [route for route in self.routes() if self.is_open(route[1])]
+        return [route for route in self.routes() if self.is_reachable(route[1])]
 
     def prefix_added(self, key: str) -> None:
         """Detach clients from mobile addresses that a new prefix covers.
@@ -119,7 +119,7 @@ class LinkRoutes:
         """
         prefix = key[1:].rpartition(SEPARATOR)[0]
         for name in [name for name in self._node.address_names() if name.startswith(prefix)]:
-            address = self._node.known_address(name)
+            address = self._node.find_address(name)
             if address is not None and address.owner is None:
                 text = f"{name!r} now belongs to a link route: attach the link again"
                 address.force_detach(AmqpError("amqp:link:detach-forced", text))
@@ -135,7 +135,7 @@ class LinkRoutes:
     def broker_for(self, address: str) -> str | None:
         """Return the broker id for an address, or None if the address is mobile."""
         found = [
-            ((len(prefix), self.is_open(broker_id), -hops), broker_id)
+            ((len(prefix), self.is_reachable(broker_id), -hops), broker_id)
             for prefix, broker_id, hops in self.routes()
             if address.startswith(prefix)
         ]
@@ -205,9 +205,9 @@ class LinkRoutes:
 
     def _check_requested(self, connection: RouterConnection, broker_id: str, origin: str, address: str | None) -> None:
         """Reject a neighbour's link if no link route covers it, or if an edge claims another router's client."""
-        hello = connection.neighbour
-        if hello is not None and hello.mode == EDGE and origin.partition("/")[0] != hello.router:
-            raise Rejection(NOT_ALLOWED, f"client {origin!r} does not belong to edge router {hello.router!r}")
+        peer_router = connection.neighbour
+        if peer_router is not None and peer_router.mode == EDGE and origin.partition("/")[0] != peer_router.id:
+            raise Rejection(NOT_ALLOWED, f"client {origin!r} does not belong to edge router {peer_router.id!r}")
         if address and not any(
             address.startswith(prefix) for prefix, target, _ in self.routes() if target == broker_id
         ):

@@ -124,8 +124,8 @@ class ResponseUpstream:
         self._ingress.finished()
 
 
-class ResponseLink:
-    """Registers an outgoing link as the destination of the responses for its target address."""
+class ResponseRoute:
+    """Maps a reply address to the outgoing link that has this address as its target."""
 
     __slots__ = ("_connection", "_reply_to", "egress")
 
@@ -156,6 +156,6 @@ def attach_response_link(connection: RouterConnection, link: Link) -> Egress:
     source = link.remote_source
     assert isinstance(source, Source)
     link.attach(source=replace(source, filter=None, distribution_mode="move"))
-    reply_link = ResponseLink(connection, link)
+    reply_link = ResponseRoute(connection, link)
     assert reply_link.egress is not None
     return reply_link.egress

@@ -42,7 +42,7 @@ from jmsish.sasl.negotiation import SaslClient
 
 if TYPE_CHECKING:
     from jmsish.broker.config import BrokerConfig
-    from jmsish.broker.router.interfaces import LinkHost
+    from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.sasl.mechanisms import DeferredStep
     from jmsish.sasl.oauth import TokenAuthenticator
 
@@ -57,7 +57,7 @@ Large messages may use only 384 KiB of it, which bounds the memory held for a st
 UNREAD_LIMIT = 1 << 16
 """A session window is not reopened while this many bytes of partly received messages wait to be forwarded."""
 HIGH_WATER = 1 << 18
-"""Bytes of unsent output above which the driver takes no more from a connection."""
+"""The driver stops collecting a connection's output while this many bytes are waiting to be written."""
 MAX_REJECTION_REASONS = 1000
 """Number of recent rejection reasons that are counted for log rate limiting."""
 MESSAGES_PER_STEP = 200
@@ -88,7 +88,7 @@ class RouterNode:
         self._backend = load_backend(engine)
         if config.queues or config.exchanges or config.bindings:
             _log.warning("router %r ignores the configured queues, exchanges and bindings: it stores no messages", name)
-        self.routing_table: RoutingTable[LinkHost] = RoutingTable(self.router)
+        self.routing_table: RoutingTable[RouterLinkHost] = RoutingTable(self.router)
         self.denials = Denials()
         self.log_limiter = LogRateLimiter()
         self.dials: list[Dial] = []
@@ -236,7 +236,7 @@ class RouterNode:
 
     # --- application interface
 
-    def connector(self, name: str, url: str, role: str) -> Connector:
+    def add_connector(self, name: str, url: str, role: str) -> Connector:
         """Add a connector and start connecting."""
         if name in self.connectors:
             raise ValueError(f"connector {name!r} already exists")
@@ -248,11 +248,11 @@ class RouterNode:
         """Request a connection attempt from the driver."""
         self.dials.append(Dial(connector, connector.url))
 
-    def free_name(self) -> str:
+    def unused_connector_name(self) -> str:
         """Return an unused connector name."""
         return next(name for number in count(1) if (name := f"connector-{number}") not in self.connectors)
 
-    def expect(self, condition: Callable[[], bool]) -> Future[None]:
+    def watch(self, condition: Callable[[], bool]) -> Future[None]:
         """Return a future that completes when ``condition``, checked after each step, is true."""
         done: Future[None] = Future()
         self._waiters.append((condition, done))
@@ -307,7 +307,7 @@ class RouterNode:
     def is_link_routed(self, name: str) -> bool:
         return self.link_routes.broker_for(name) is not None
 
-    def known_address(self, name: str) -> Address | None:
+    def find_address(self, name: str) -> Address | None:
         """Return the address if a link of this router uses it."""
         return self._addresses.get(name)
 
@@ -315,7 +315,7 @@ class RouterNode:
         """Return the addresses that links of this router use."""
         return self._addresses.keys()
 
-    def new_address(self) -> str:
+    def new_dynamic_name(self) -> str:
         """Generate a unique name for a dynamic address."""
         return f"temp.{self.router}.{token_hex(12)}"
 
@@ -364,7 +364,7 @@ class RouterNode:
         peer = connection.peer or "its peer"
         _log.warning("router %r is closing the connection with %s: %s%s", self.router, peer, text, more)
 
-    def log_rejected_link(self, connection: LinkHost, address: str, error: AmqpError | None) -> None:
+    def log_rejected_link(self, connection: RouterLinkHost, address: str, error: AmqpError | None) -> None:
         """Log that a neighbour rejected or ended a link to an address that it advertised."""
         text = "%r is not accepting messages from router %r for %r: %s"
         reason = "it ended the link" if error is None else error
@@ -381,7 +381,7 @@ class RouterNode:
             del self.neighbours[connection]
             if connection.neighbour is not None and connection.connector is None:
                 self.routing_table.remove_local(
-                    join_key(connection.neighbour_role, connection.neighbour.router, self.router)
+                    join_key(connection.neighbour_role, connection.neighbour.id, self.router)
                 )
             self.routes_changed(self.routing_table.remove_neighbour(connection), connection_lost=True)
 

@@ -19,7 +19,7 @@ from jmsish.broker.links.size_limit import DESCRIPTION, LINK
 from jmsish.broker.router.authorization import check_user
 from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.forwarding import ForwardedMessage
-from jmsish.broker.router.ingress import STREAM_FROM, IncomingEndpoint, discard_stream
+from jmsish.broker.router.ingress import STREAM_THRESHOLD, IncomingEndpoint, discard_stream
 from jmsish.codec.conditions import CONNECTION_FORCED, EngineStateError, PeerLimitError
 from jmsish.codec.states import AmqpError, DeliveryState, Rejected, TransactionalState
 from jmsish.codec.termini import Coordinator
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import Any
 
-    from jmsish.broker.router.interfaces import LinkHost
+    from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.engine.native.delivery import Delivery
     from jmsish.engine.native.link import Link
     from jmsish.engine.native.session import EngineSession
@@ -41,14 +41,14 @@ class RelayIn(IncomingEndpoint):
 
     __slots__ = ("_out", "drain_pending", "echo_pending", "relay", "waiting")
 
-    def __init__(self, connection: LinkHost, link: Link, relay: RelayLink) -> None:
+    def __init__(self, connection: RouterLinkHost, link: Link, relay: RelayLink) -> None:
         super().__init__(connection, link)
         self.relay = relay
         self._out: RelayOut | None = None
         self.echo_pending = False
         self.drain_pending = False
         self.waiting: deque[ForwardedMessage] = deque()
-        link.stream_threshold = STREAM_FROM
+        link.stream_threshold = STREAM_THRESHOLD
         self._checks_user_id &= not relay.is_control
 
     @property
@@ -287,7 +287,7 @@ class RelayOut(Egress):
 
     __slots__ = ("relay",)
 
-    def __init__(self, connection: LinkHost, link: Link, relay: RelayLink) -> None:
+    def __init__(self, connection: RouterLinkHost, link: Link, relay: RelayLink) -> None:
         super().__init__(connection, link, relay, is_local=False)
         self.relay = relay
 
@@ -340,7 +340,7 @@ class RelayPath:
     def __init__(
         self,
         on_closed: Callable[[RelayPath], None],
-        inbound: LinkHost,
+        inbound: RouterLinkHost,
         broker_id: str,
         origin: str,
         container: str,
@@ -354,7 +354,7 @@ class RelayPath:
         """The client's connection, as ``router/number``."""
         self.container = container
         """The client's container id, which is presented to the broker."""
-        self.connection: LinkHost | None = None
+        self.connection: RouterLinkHost | None = None
         self.sessions: list[RelaySession] = []
 
     @property
@@ -367,7 +367,7 @@ class RelayPath:
         """Whether any session has messages that have not been forwarded yet."""
         return any(session.is_busy for session in self.sessions)
 
-    def opened(self, connection: LinkHost) -> None:
+    def opened(self, connection: RouterLinkHost) -> None:
         """Begin the waiting sessions on the newly opened connection."""
         self.connection = connection
         for session in self.sessions[:]:
@@ -462,7 +462,7 @@ class RelayLink:
 
     __slots__ = ("_forwarding", "far", "is_control", "name", "near", "ended", "session")
 
-    def __init__(self, session: RelaySession, near: Link, name: str, connection: LinkHost) -> None:
+    def __init__(self, session: RelaySession, near: Link, name: str, connection: RouterLinkHost) -> None:
         self.session = session
         self.near = near
         self.name = name
@@ -473,7 +473,7 @@ class RelayLink:
         near.relays_echo = True
         self._create_endpoint(connection, near)
 
-    def _create_endpoint(self, connection: LinkHost, link: Link) -> RelayEnd:
+    def _create_endpoint(self, connection: RouterLinkHost, link: Link) -> RelayEnd:
         end = RelayOut(connection, link, self) if link.is_sender else RelayIn(connection, link, self)
         link.context = end
         return end
@@ -541,7 +541,7 @@ class RelayLink:
             self.fail(AmqpError("amqp:resource-limit-exceeded", str(error)))
             return
         far.relays_echo = True
-        far.stream_threshold = 0 if far.is_sender else STREAM_FROM
+        far.stream_threshold = 0 if far.is_sender else STREAM_THRESHOLD
         session.context.append(self._create_endpoint(connection, far))
         connection.schedule_output()
 

@@ -33,10 +33,10 @@ MODE_PROPERTY: Final = Symbol("router-mode")
 
 
 @dataclass(frozen=True, slots=True)
-class Hello:
+class RouterIdentity:
     """A peer router's identity, from its open frame."""
 
-    router: str
+    id: str
     mode: str
     role: str
 
@@ -46,7 +46,7 @@ def identity_properties(router: str, mode: str) -> dict[Symbol, str | bool]:
     return {ID_PROPERTY: router, MODE_PROPERTY: mode, SHARED_WINDOWS: True}
 
 
-def read_hello(frame: Open) -> Hello | None:
+def read_router_identity(frame: Open) -> RouterIdentity | None:
     """Return the peer's identity, or None if it is not a router. Raises ValueError if the identity is invalid."""
     offered = frame.offered_capabilities
     roles = [role for role, capability in CAPABILITIES.items() if capability in offered]
@@ -63,27 +63,27 @@ def read_hello(frame: Open) -> Hello | None:
         raise ValueError(f"invalid router id: {problem}")
     if mode not in (INTERIOR, EDGE):
         raise ValueError(f"router {router!r} has unknown mode {mode!r}: expected 'interior' or 'edge'")
-    return Hello(str(router), str(mode), roles[0])
+    return RouterIdentity(str(router), str(mode), roles[0])
 
 
 def validate_neighbour(
-    hello: Hello, *, router: str, mode: str, role: str, dialled: bool, has_uplink: bool
+    peer: RouterIdentity, *, router: str, mode: str, role: str, is_initiator: bool, has_uplink: bool
 ) -> str | None:
     """Return why the peer cannot be a neighbour in ``role``, or None. The caller checks for loops."""
-    if hello.router == router:
+    if peer.id == router:
         return f"the router {router!r} cannot be its own neighbour"
-    if hello.role != role:
-        return f"router {hello.router!r} connected in the role {hello.role!r}, but {role!r} is required here"
+    if peer.role != role:
+        return f"router {peer.id!r} connected in the role {peer.role!r}, but {role!r} is required here"
     if role == INTER_ROUTER:
-        edges = [each for each, each_mode in ((router, mode), (hello.router, hello.mode)) if each_mode != INTERIOR]
+        edges = [each for each, each_mode in ((router, mode), (peer.id, peer.mode)) if each_mode != INTERIOR]
         return f"the role 'inter-router' requires interior routers, and {edges[0]!r} is not one" if edges else None
     initiator, acceptor = (
-        ((router, mode), (hello.router, hello.mode)) if dialled else ((hello.router, hello.mode), (router, mode))
+        ((router, mode), (peer.id, peer.mode)) if is_initiator else ((peer.id, peer.mode), (router, mode))
     )
     if initiator[1] != EDGE:
         return f"router {initiator[0]!r} is not an edge router and cannot connect in the role 'edge'"
     if acceptor[1] != INTERIOR:
         return f"router {acceptor[0]!r} is not an interior router and cannot accept edge routers"
-    if dialled and has_uplink:
+    if is_initiator and has_uplink:
         return f"edge router {router!r} already has an uplink"
     return None

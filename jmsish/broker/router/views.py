@@ -1,4 +1,4 @@
-"""Snapshots of a router's state, for tests and management."""
+"""Snapshots of a router's state, for management and `EmbeddedBroker.router`."""
 
 from __future__ import annotations
 
@@ -112,12 +112,19 @@ def neighbours(node: RouterNode) -> list[NeighbourView]:
     """Return the connected neighbours and those being reconnected."""
     found = []
     for connection in node.neighbours:
-        hello = connection.neighbour
-        if hello is not None:
+        peer_router = connection.neighbour
+        if peer_router is not None:
             name = None if connection.connector is None else connection.connector.name
             behind = node.routing_table.behind(connection, ROUTER)
             view = NeighbourView(
-                hello.router, hello.mode, hello.role, True, name, connection.number, connection.peer, behind
+                peer_router.id,
+                peer_router.mode,
+                peer_router.role,
+                True,
+                name,
+                connection.number,
+                connection.peer,
+                behind,
             )
             found.append(view)
     for connector in node.connectors.values():
@@ -131,12 +138,12 @@ def neighbours(node: RouterNode) -> list[NeighbourView]:
 
 def address(node: RouterNode, name: str) -> AddressView | None:
     """Return the state of an address, or None if it has no receiver anywhere and no local sender."""
-    local = node.known_address(name)
+    local = node.find_address(name)
     hops = node.routing_table.distance(ADDRESS + name)
     if local is None and hops is None:
         return None
     towards = [
-        peer.neighbour.router
+        peer.neighbour.id
         for distance, peer in node.routing_table.routes(ADDRESS + name)
         if hops and distance == hops and peer.neighbour
     ]
@@ -175,7 +182,7 @@ def _links_of(connection: RouterConnection) -> Iterator[LinkView]:
                 "out" if link.is_sender else "in",
                 _kind(endpoint),
                 _address(link),
-                connection.container_id if connection.neighbour is None else connection.neighbour.router,
+                connection.container_id if connection.neighbour is None else connection.neighbour.id,
                 link.credit,
                 unsettled[id(link)],
                 (link.delivery_count - link.initial_delivery_count) & _MASK if link.attached else 0,

@@ -4,8 +4,8 @@ The checks run in this order, and each can deny the connection::
 
     open.hostname -> virtual host -> user's group -> remote host -> connection limits (vhost, user, host)
 
-A connection keeps its permissions for life, so policy changes affect only later connections. Settings are replaced
-as a whole; connection counts are kept by virtual host name and survive that.
+A connection keeps its permissions until it closes, so policy changes affect only later connections. Connection
+counts are kept by virtual host name, so they survive a change of its settings.
 """
 
 from __future__ import annotations
@@ -243,7 +243,7 @@ class Admission:
         except ConnectionDenied as denied:
             suffix = connection.broker.log_limiter.admit("connection", connection.broker.now())
             if suffix is not None:
-                _log.warning("the connection from %s is denied: %s%s", connection.peer, shortened(str(denied)), suffix)
+                _log.warning("denied a connection from %s: %s%s", connection.peer, shortened(str(denied)), suffix)
             denials.connection_denied(denied.vhost)
             return denied.error
         self._count(connection, permissions)

@@ -17,7 +17,7 @@ THROTTLED: Final = Verdict(None, code=TEMPORARY_ERROR, reason="too many attempts
 
 
 class SecurityContext(TimerService, Protocol):
-    """The clock, timers and rate limiters of a broker or router."""
+    """What a login needs from its broker or router: timers, rate limiters and a queue for slow checks."""
 
     auth_steps: list[tuple[LoginConnection, DeferredStep]]
     """Slow credential checks for the driver to run, each with its connection."""
@@ -86,7 +86,7 @@ class Login:
             # Do not log the user name: people type passwords there by mistake.
             suffix = broker.log_limiter.admit("login", now)
             if suffix is not None:
-                _log.warning("a login from %s is refused: %s%s", connection.peer, verdict.reason, suffix)
+                _log.warning("refused a login from %s: %s%s", connection.peer, verdict.reason, suffix)
         if due > now:
             broker.call_at(due, CallbackTimer(lambda: self._send(verdict)))
         else:

@@ -1,8 +1,8 @@
 """Throttles logins per host with an exponentially growing delay.
 
-The first failures are free, because people mistype. After that, successes are delayed as well as failures; otherwise
-an attacker could treat any delay as a failure and hang up. The number of delayed responses per host is limited, so
-parallel connections do not speed up guessing. A success, or enough time, resets the count.
+The first few failures are not delayed, because people mistype. After that, successes are delayed as well as
+failures; otherwise an attacker could treat any delay as a failure and hang up. The number of delayed responses per
+host is limited, so parallel connections do not speed up guessing. A success, or enough time, resets the count.
 
 When the table is full, the oldest host is evicted. An attacker with enough hosts to force that already has as many
 free attempts. This module only computes times and never sleeps.

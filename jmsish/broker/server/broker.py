@@ -56,7 +56,7 @@ from jmsish.sasl.negotiation import DeferredStep
 from jmsish.sasl.oauth import TokenAuthenticator
 
 HIGH_WATER = 1 << 20
-"""Bytes of unwritten output above which the driver takes no more from a connection."""
+"""The driver stops collecting a connection's output while this many bytes are waiting to be written."""
 
 SCANS_PER_STEP = 4
 """How many queues resume an unfinished selector scan in one step. The others follow round-robin."""
@@ -72,7 +72,7 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class Broker:
-    """A complete broker.
+    """The queues, exchanges, connections and timers of one broker.
 
     ``clock`` returns seconds since the epoch and drives expiry, delays and transaction timeouts. ``available_memory``
     (bytes, 0 for unlimited) determines the default memory budget. With ``stored``, the driver must call

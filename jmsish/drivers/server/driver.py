@@ -1,7 +1,8 @@
 """Runs a sans-I/O broker in the threads that supply its input.
 
 A thread appends its bytes to the inbox and tries the broker lock. If it gets the lock, it runs one round for all
-connections: input, dispatch, timers and output. It then releases the lock and wakes the affected outlets.
+connections: input, dispatch, timers and output. It then releases the lock and wakes each *outlet* (the socket or pipe
+that carries a connection's output) that has new data.
 
 A thread that does not get the lock returns at once. Its input is not stranded: it was appended before the holder
 released the lock, and the holder checks the inbox again after releasing it.
@@ -439,8 +440,9 @@ class BrokerDriver:
         self._finish(entry, to_wake)
 
     def is_reentered(self) -> bool:
-        """Return whether this thread is already inside the broker. Inspecting the stack spares each round the
-        bookkeeping.
+        """Return whether this thread is already inside the broker.
+
+        This inspects the stack, so that normal rounds need not record which thread holds the lock.
         """
         frame = inspect.currentframe()
         while frame is not None:

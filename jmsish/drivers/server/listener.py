@@ -291,7 +291,7 @@ class SocketReactor:
         if thread is None:
             self._close_all()
         else:
-            self.post(lambda: None)
+            self.post(_noop)
             thread.join(5)
 
     def disown(self) -> None:

@@ -12,7 +12,7 @@ from jmsish.errors import ConnectionLostError, IllegalStateError
 
 # Weak, so that an unreferenced broker without connections can be collected even if it was never stopped.
 _running: weakref.WeakValueDictionary[str, BrokerDriver] = weakref.WeakValueDictionary()
-_lock = threading.Lock()  # a leaf lock
+_lock = threading.Lock()  # no other lock is taken while this one is held
 
 
 def register(driver: BrokerDriver) -> None:

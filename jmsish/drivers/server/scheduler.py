@@ -25,7 +25,7 @@ class RoundRobin:
     """Runs one queued action per iteration of the I/O thread. Used only by that thread.
 
     Decoding one read of tiny WebSocket frames can take a second. Connections decode a few frames at a time and queue
-    here for the next batch, so any number of floods costs one batch per iteration.
+    here for the next batch, so an iteration decodes one batch however many connections have a backlog.
     """
 
     __slots__ = ("_post", "_waiting")
@@ -62,7 +62,7 @@ between the two and leak the lock.
 """
 
 SLICE = 0.0001
-"""Seconds per slice while other connections are active. A flood then only doubles or triples their latency."""
+"""Seconds per slice while other connections are active. A flooding peer then only doubles or triples their latency."""
 
 UNCONTENDED_SLICE = 0.0003
 """Seconds per slice otherwise. ``SLICE`` adds 5% CPU time to a stream of small messages; this adds nothing

@@ -439,9 +439,8 @@ class SocketTransport:
         self._release()
 
     def _close_in_child(self) -> None:
-        """Close only a forked child's descriptors. The parent still uses the connection, and the layer may be
-        locked.
-        """
+        """Close a forked child's descriptors without a shutdown, because the parent still uses the connection."""
+        # The layer is left alone too: a thread of the parent may have held its lock during the fork.
         self._closed = True
         self._socket.close()
         self._wakeup.close()

@@ -129,5 +129,5 @@ def test_abort_is_invisible_to_blocked_subscribers(transport: str, topology: str
 
 def credit(router: NetworkRouter, address: str) -> int:
     """Return the total credit of the address's local receivers."""
-    known = router.router._node.known_address(address)
+    known = router.router._node.find_address(address)
     return 0 if known is None else sum(each.link.credit for each in known.receivers)

@@ -29,7 +29,7 @@ def crowded() -> tuple[Network, Any, list[Any]]:
 
 
 def forwarded(network: Network) -> int:
-    address = network["INT.A"].known_address("orders")
+    address = network["INT.A"].find_address("orders")
     assert address is not None
     return address.deliveries_out
 

@@ -51,7 +51,7 @@ def check_bystanders(net: Network) -> Any:
     check()
     yield
     check()
-    assert {each.router for node in net.nodes.values() for each in identities(node)} >= {"EA1", "INT.A", "INT.B"}
+    assert {each.id for node in net.nodes.values() for each in identities(node)} >= {"EA1", "INT.A", "INT.B"}
 
 
 def identities(node: Any) -> list[Any]:

@@ -31,7 +31,7 @@ def depth(network: Network, name: str = "orders.new") -> int:
 
 
 def is_open(node: RouterNode, address: str) -> bool:
-    return node.link_routes.is_open(node.link_routes.broker_for(address))
+    return node.link_routes.is_reachable(node.link_routes.broker_for(address))
 
 
 def test_prefix_and_broker_status_propagate() -> None:
@@ -84,7 +84,7 @@ def test_route_can_precede_its_connector(caplog: pytest.LogCaptureFixture) -> No
     config = {"router": {"id": "INT.A", "mode": "interior"}, "link_routes": [{"prefix": "o", "connector": "broker"}]}
     node = network.nodes["INT.A"] = RouterNode("INT.A", BrokerConfig.from_mapping(config), clock=network.clock)
     assert "no connector 'broker' yet" in caplog.text and not is_open(node, "orders")
-    node.connector("broker", "vm://broker", "normal")
+    node.add_connector("broker", "vm://broker", "normal")
     network.run()
     assert is_open(node, "orders")
 

@@ -310,7 +310,7 @@ def test_link_routes_and_their_links(net: Network) -> None:
 
 
 def test_connector_is_shown_without_its_password(net: Network, admin: ManagementClient) -> None:
-    net["INT.A"].connector("store", "amqp://me:secret@store.example:5672", "normal")
+    net["INT.A"].add_connector("store", "amqp://me:secret@store.example:5672", "normal")
     row = by_name(admin.rows("connector"))["store"]
     assert (row["url"], row["role"], row["up"]) == ("amqp://store.example:5672", "normal", False)
     assert "secret" not in str(admin.rows("connector"))

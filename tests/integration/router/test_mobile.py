@@ -42,7 +42,7 @@ def test_address_is_removed_with_last_receiver(net: Network) -> None:
 @pytest.mark.parametrize("receiving", ["EA1", "INT.A", "INT.B", "EB1"])
 @pytest.mark.parametrize("sending", ["EA1", "INT.A", "INT.B", "EB1"])
 @pytest.mark.parametrize("size", [10, BIG])
-def test_from_everywhere_to_everywhere(net: Network, sending: str, receiving: str, size: int) -> None:
+def test_delivery_between_every_pair_of_routers(net: Network, sending: str, receiving: str, size: int) -> None:
     receiver = net.connect(receiving).receiver("orders", credit=10)
     sender = net.connect(sending).sender("orders")
     outcomes = sender.send("first", "x" * size, "last")
@@ -61,7 +61,7 @@ def test_outcome_reaches_sender(net: Network, state: Any, size: int) -> None:
     assert outcomes == [state]
 
 
-def test_without_a_receiver_a_sender_has_no_credit(net: Network) -> None:
+def test_sender_has_no_credit_without_receiver(net: Network) -> None:
     sender = net.connect("EA1").sender("orders")
     assert sender.link.credit == 0
     receiver = net.connect("EB1").receiver("orders")

@@ -167,7 +167,7 @@ def test_refused_links_leak_no_sessions(net: Network) -> None:
     (neighbour,) = [each for each in net["INT.B"].neighbours if each.container_id == "INT.X"]
     assert len(neighbour.sessions) == 2  # the two control links
     sender.detach()
-    assert not net["INT.B"].known_address("orders")
+    assert not net["INT.B"].find_address("orders")
 
 
 def test_rejection_is_logged_once(net: Network, caplog: pytest.LogCaptureFixture) -> None:

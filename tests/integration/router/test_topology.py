@@ -82,7 +82,7 @@ def test_wrong_role_is_refused(near: str, far: str, role: str, expected: str) ->
     network = Network()
     network.router(near)
     network.router(far)
-    network.nodes[near].connector("wrong", f"vm://{far}", role)
+    network.nodes[near].add_connector("wrong", f"vm://{far}", role)
     network.run()
     assert expected in error_of(network, near, "wrong")
     assert not network[near].neighbours and not network[far].neighbours
@@ -91,7 +91,7 @@ def test_wrong_role_is_refused(near: str, far: str, role: str, expected: str) ->
 def test_edge_has_one_uplink() -> None:
     network = Network("EA1-INT.A")
     network.router("INT.B")
-    network.nodes["EA1"].connector("second", "vm://INT.B", "edge")
+    network.nodes["EA1"].add_connector("second", "vm://INT.B", "edge")
     network.run()
     assert "already has an uplink" in error_of(network, "EA1", "second")
 
@@ -141,7 +141,7 @@ def test_connector_reports_failure() -> None:
 def test_connector_protects_password(url: str, cleartext: bool, is_sent: bool) -> None:
     config = {"router": {"id": "A", "mode": "interior"}, "authentication": {"allow_cleartext": cleartext}}
     node = RouterNode("A", BrokerConfig.from_mapping(config), clock=Clock())
-    connector = node.connector("c", url, "normal")
+    connector = node.add_connector("c", url, "normal")
     assert "hunter2" not in repr((connector, node.dials))
     users = {"users": {"bob": {"password": "hunter2"}}, "authentication": {"mechanisms": ["PLAIN"]}}
     near, far = connector.on_connected("there"), Broker("b", users, clock=Clock()).accept(trusted=False)
@@ -191,7 +191,7 @@ def test_repeated_rejections_are_rate_limited_in_log(caplog: pytest.LogCaptureFi
     network = Network()
     network.router("INT.A")
     network.router("INT.B")
-    network.nodes["INT.B"].connector("wrong", "vm://INT.A", "inter-router")
+    network.nodes["INT.B"].add_connector("wrong", "vm://INT.A", "inter-router")
     network.nodes["INT.A"].router = "INT.B"  # duplicate ID
     for _ in range(30):
         network.run()

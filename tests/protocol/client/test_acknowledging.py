@@ -117,12 +117,12 @@ def test_old_message_acknowledges_newer_ones() -> None:
     """Acknowledgement applies to the session. In Qpid JMS, a message can only acknowledge once."""
     peer = Peer(prefetch_bytes=None)
     consumer = consumer_with_messages(peer, CLIENT)
-    ledger = consumer.session.deliveries
+    tracker = consumer.session.deliveries
     peer.receive(consumer, 1)
-    first = ledger.delivered[0]
-    ledger.acknowledge(first)
+    first = tracker.delivered[0]
+    tracker.acknowledge(first)
     peer.receive(consumer, 2)
-    ledger.acknowledge(first)
+    tracker.acknowledge(first)
     assert peer.take_log() == ["accepted 0", "accepted 1-2"]
 
 
@@ -137,11 +137,11 @@ def test_individual_accepts_one_message_once() -> None:
     peer = Peer(prefetch_bytes=None)
     consumer = consumer_with_messages(peer, INDIVIDUAL)
     peer.receive(consumer, 3)
-    ledger = consumer.session.deliveries
-    second = ledger.delivered[1]
-    ledger.acknowledge(second)
+    tracker = consumer.session.deliveries
+    second = tracker.delivered[1]
+    tracker.acknowledge(second)
     assert peer.take_log() == ["accepted 1"]
-    ledger.acknowledge(second)
+    tracker.acknowledge(second)
     assert peer.take_log() == []
 
 
@@ -214,11 +214,11 @@ def test_acknowledge_raises_after_connection_loss(mode: AcknowledgeMode) -> None
     peer = Peer(prefetch_bytes=None)
     consumer = consumer_with_messages(peer, mode, 5)
     peer.receive(consumer, 2)
-    ledger = consumer.session.deliveries
-    first = ledger.delivered[0]
+    tracker = consumer.session.deliveries
+    first = tracker.delivered[0]
     peer.core.receive_eof()
-    assert not consumer.buffer and not ledger.delivered
+    assert not consumer.buffer and not tracker.delivered
     with pytest.raises(ConnectionLostError):
-        ledger.acknowledge(first)
+        tracker.acknowledge(first)
     with pytest.raises(ConnectionLostError):
         peer.run(consumer.receive(None, wait=False))

@@ -165,10 +165,10 @@ def event_names(engine: Engine) -> list[str]:
     return [events.NAMES[event[0]] for event in engine.take_events()]
 
 
-def expect(engine: Engine, *wanted: int) -> list[tuple[Any, ...]]:
+def expect(engine: Engine, *expected: int) -> list[tuple[Any, ...]]:
     """Take the pending events, assert their types and return them."""
     found = engine.take_events()
-    assert [event[0] for event in found] == list(wanted), [(events.NAMES[event[0]], *event[1:]) for event in found]
+    assert [event[0] for event in found] == list(expected), [(events.NAMES[event[0]], *event[1:]) for event in found]
     return found
 
 

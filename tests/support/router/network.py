@@ -97,7 +97,7 @@ class Network:
             config = BrokerConfig.from_mapping(self._config(name, mode))
             node = self.nodes[name] = RouterNode(name, config, clock=self.clock)
             for connector in config.connectors:
-                node.connector(connector.name, connector.url, connector.role)
+                node.add_connector(connector.name, connector.url, connector.role)
         return self.nodes[name]
 
     def _config(self, name: str, mode: str | None) -> dict[str, Any]:
@@ -119,7 +119,7 @@ class Network:
         if (near, far, role) not in self.joined:
             self.joined.append((near, far, role))
         role = role or ("edge" if near.startswith("E") else "inter-router")
-        self.nodes[near].connector(f"to-{far}", f"vm://{far}", role)
+        self.nodes[near].add_connector(f"to-{far}", f"vm://{far}", role)
 
     def kill(self, name: str) -> None:
         """Remove a router and cut its connections."""

@@ -54,7 +54,7 @@ def test_policy_denials_are_rate_limited(caplog: pytest.LogCaptureFixture) -> No
     world = World({"vhosts": {"$default": {"max_connections": 0}}})
     for _ in range(MAX_RECORDS + 50):
         world.connect()
-    assert lines(caplog, "is denied") == MAX_RECORDS
+    assert lines(caplog, "denied a connection") == MAX_RECORDS
 
 
 def test_rollback_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
@@ -66,4 +66,4 @@ def test_rollback_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) ->
         controller = peer.controller()
         sender.send("m", state=in_transaction(controller.declare()))
         controller.detach()
-    assert lines(caplog, "is rolled back") == MAX_RECORDS
+    assert lines(caplog, "rolled back transaction") == MAX_RECORDS

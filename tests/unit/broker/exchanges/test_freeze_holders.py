@@ -358,7 +358,7 @@ def test_holder_disconnect_aborts_freeze(staged: bool) -> None:
     peer.cut()
     assert outcome == [ACCEPTED] and world.bodies("q") == ["m"] and world.bound() == [("q", "")]
     for each in (inner, freeze):
-        with pytest.raises(FreezeExpiredError, match="its holder is gone"):
+        with pytest.raises(FreezeExpiredError, match="disconnected"):
             world.freezes.release(each)
     assert world.all_open()
 
@@ -369,7 +369,7 @@ def test_disconnect_cancels_pending_freeze() -> None:
     peer = world.connect()
     waiting = world.freeze(owner=peer.connection)
     peer.cut()
-    assert_denied(waiting, IllegalStateError, "gone")
+    assert_denied(waiting, IllegalStateError, "disconnected")
     world.thaw(first)
     assert world.all_open()
 

@@ -30,7 +30,6 @@ from jmsish.broker.exchanges.gates import (
 
 ACTIONS = {PASS: "pass", WAIT: "wait", HOLD: "hold", DRAIN: "drain", IDLE: "idle"}
 
-READERS, WRITERS, FREEZERS = "reader", "writer", "freezer"
 
 EXPECTED = {
     ("open", "reader"): ("open", "pass"),

@@ -121,7 +121,7 @@ def test_create_each_exchange_type(world: World, kind: str) -> None:
     [
         ({}, 400, "exchange_type is missing"),
         ({"type": "fan"}, 400, "the type must be one of"),
-        ({"type": "fanout", "exchange_type": "direct"}, 400, "one type only"),
+        ({"type": "fanout", "exchange_type": "direct"}, 400, "direct and fanout"),
         ({"type": "fanout", "durabel": True}, 400, "durable"),
         ({"type": "fanout", "alternate": "nowhere"}, 400, "alternate: there is no exchange 'nowhere'"),
         ({"type": "fanout", "unroutable": "explode"}, 400, "unroutable"),

@@ -43,7 +43,6 @@ class BatchingMachine(RuleBasedStateMachine):
         self.holder: dict[str, ModelLink] = {}
         """The receiver that holds each message, as the clients see it."""
         self.links: list[ModelLink] = []
-        self.ttl_over = 0.0
         for number in range(3):
             self.attach(number, number)
 
