@@ -55,7 +55,8 @@ def bill_orders(connection: jmsish.Connection) -> Counter[str]:
         except jmsish.TransactionRolledBackError:
             outcomes["rolled back"] += 1  # the order is redelivered
         except jmsish.TransactionInDoubtError as error:
-            outcomes["in doubt, committed" if was_committed(browser_session, error) else "in doubt, rolled back"] += 1
+            result = "committed" if was_committed(browser_session, error) else "rolled back"
+            outcomes[f"in doubt ({result})"] += 1
     raise AssertionError("the queue never became empty")
 
 

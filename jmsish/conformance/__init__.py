@@ -5,7 +5,8 @@
     card = jmsish.conformance.check("amqp://broker:5672")
     print(card.passed, card.failed, card.not_supported)
 
-`jmsish check URL` runs them from the command line.
+`jmsish check URL` runs them from the command line. `scorecard` runs the scenarios, `registry` lists them and `stage`
+is their fixture, which also defines the notation ``"m1*2 none"``. The other modules hold the scenarios, by subject.
 """
 
 from jmsish.conformance.registry import Scenario

@@ -10,19 +10,23 @@ from typing import Any
 
 import jmsish
 from jmsish._api.metadata import ConnectionMetaData
-from jmsish.conformance import (  # noqa: F401  # importing a module registers its scenarios
+
+# isort: off
+from jmsish.conformance import (  # noqa: F401  # importing registers the scenarios, which run in this order
     acknowledgement,
     closing,
     listeners,
     messages,
-    nodes,
+    destinations_and_outcomes,
     redelivery,
-    rollback,
+    commit_and_rollback,
     selectors,
-    timing,
+    ordering_and_expiry,
     topics,
     transactions,
 )
+
+# isort: on
 from jmsish.conformance.registry import REGISTRY, Scenario
 from jmsish.conformance.stage import QUIET_SECONDS, MismatchError, Stage
 from jmsish.errors import InvalidDestinationError, JMSError, UnsupportedFeatureError

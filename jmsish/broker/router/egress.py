@@ -58,11 +58,7 @@ class Egress:
         self.is_local = is_local
         self.queue: deque[Copy] = deque()
         self.branch: Branch | None = None
-        """On a link to a neighbour, the branch (one incoming link's traffic to one address) that opened the link and is
-        its only source of messages.
-
-        None on a link to a local receiver and on a link route.
-        """
+        """The branch that opened this link to a neighbour. None for a local receiver or a link route."""
         self.streaming: Copy | None = None
         """The copy that is being streamed."""
         self.stopped = False

@@ -31,7 +31,7 @@ _trampoline = _Trampoline()
 
 
 class BridgeEnd:
-    """One direction of a bridge: an ``Outlet`` of the source driver that feeds the target driver."""
+    """One direction of a bridge: it takes the source broker's output, as its `Outlet`, and feeds the target."""
 
     __slots__ = (
         "_chunks",

@@ -1,4 +1,4 @@
-"""The broker's end of a TCP connection."""
+"""The broker's end of a TCP connection, with its optional TLS or WebSocket *layer* (see `transports.layers`)."""
 
 from __future__ import annotations
 

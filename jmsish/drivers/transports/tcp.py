@@ -1,8 +1,8 @@
 """The threaded client's TCP transport, with optional proxy, TLS and WebSocket, and address helpers.
 
-Plain TCP needs no lock. With a layer, the reading thread can produce output too, such as a pong, so a write lock
-keeps the layer's output in order. The reader only tries that lock, and the writer checks for more output after
-releasing it.
+Plain TCP needs no lock. With a TLS or WebSocket *layer* (see `layers`), the reading thread can produce output too,
+such as a pong, so a write lock keeps the output in order. The reader never waits for that lock; instead, the writer
+checks for more output after releasing it.
 
 A closed descriptor can be reused at once, and a thread still using it would read from an unrelated file. ``close``
 therefore shuts the socket down, which wakes such threads, and the last one to leave closes the descriptor.
