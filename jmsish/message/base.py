@@ -100,8 +100,8 @@ class Properties(MutableMapping[str, Any]):
             return None
         jms_type = _RESERVED_PROPERTIES[name][1]
         if jms_type_of(value) is None:
-            raise MessageFormatError(f"property {name} cannot be {value!r}: expected type {jms_type}")
-        value = convert(value, jms_type, f"property {name}")
+            raise MessageFormatError(f"property {name!r} cannot be {value!r}: expected type {jms_type}")
+        value = convert(value, jms_type, f"property {name!r}")
         if name == "JMS_AMQP_TTL" and not 0 <= value <= UInt.MAX:
             raise MessageFormatError(f"JMS_AMQP_TTL={value} is out of range (0 to {UInt.MAX})")
         if name == _ACK_TYPE and not 1 <= value <= 5:
@@ -487,10 +487,10 @@ class Message:
         if not name:
             raise ValueError("a property name must not be empty")
         value = Properties(self).get(name)
-        return convert(str(value) if isinstance(value, Char) else value, target, f"property {name}")
+        return convert(str(value) if isinstance(value, Char) else value, target, f"property {name!r}")
 
     def _set_property(self, name: str, value: Any, target: str) -> None:
-        Properties(self)[name] = to_jms_type(value, target, f"property {name}")
+        Properties(self)[name] = to_jms_type(value, target, f"property {name!r}")
 
     def property_exists(self, name: str) -> bool:
         """Return whether the message has a property called ``name``."""

@@ -183,7 +183,7 @@ def _convert_none(target: str, label: str) -> Any:
     if target in ("string", "bytes"):
         return None
     error_class = TypeError if target == "char" else NumberFormatError
-    raise error_class(f"{label} is missing or None and cannot be read as {target}")
+    raise error_class(f"{label} is not set, so it cannot be read as {target}")
 
 
 def _java_char(value: str) -> Char:

@@ -103,10 +103,10 @@ class MapMessage(MutableMapping[str, Any], Message):
         return name in self._entries()
 
     def _get_as(self, name: str, target: str) -> Any:
-        return convert(self._entries().get(name), target, f"item {name}")
+        return convert(self._entries().get(name), target, f"item {name!r}")
 
     def _set_as(self, name: str, value: Any, target: str) -> None:
-        self[name] = to_jms_type(value, target, f"item {name}")
+        self[name] = to_jms_type(value, target, f"item {name!r}")
 
     # -- typed access --------------------------------------------------------------------------------------------------
 

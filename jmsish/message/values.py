@@ -69,9 +69,9 @@ def _check_scalar(value: Any, label: str, key: object, allowed: frozenset[type],
     builtin = value if cls is int else NotImplemented if isinstance(value, _DISTINCT_AMQP_TYPES) else _to_builtin(value)
     if type(builtin) is int:
         if not Long.MIN <= builtin <= Long.MAX:
-            raise MessageFormatError(f"{label} {key} cannot be {builtin}, which does not fit 64 bits")
+            raise MessageFormatError(f"{label} {key!r} cannot be {builtin}, which does not fit 64 bits")
     elif type(builtin) not in allowed:
-        raise MessageFormatError(f"{label} {key} cannot be {reprlib.repr(value)}, of type {cls.__name__}: {hint}")
+        raise MessageFormatError(f"{label} {key!r} cannot be {reprlib.repr(value)}, of type {cls.__name__}: {hint}")
     return builtin
 
 

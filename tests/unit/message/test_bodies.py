@@ -153,13 +153,13 @@ def test_values_of_objects(value: Any, expected: Any) -> None:
 @pytest.mark.parametrize("value", [value for value, _ in AMQP_ONLY], ids=stable_id)
 def test_non_jms_value_error_names_item(value: Any) -> None:
     for make, name in (
-        (lambda: MapMessage({"ok": 1, "orders": value}), "item orders"),
-        (lambda: MapMessage().set_object("orders", value), "item orders"),
-        (lambda: MapMessage().update(orders=value), "item orders"),
+        (lambda: MapMessage({"ok": 1, "orders": value}), "item 'orders'"),
+        (lambda: MapMessage().set_object("orders", value), "item 'orders'"),
+        (lambda: MapMessage().update(orders=value), "item 'orders'"),
         (lambda: StreamMessage([1, value]), "value 1"),
         (lambda: StreamMessage().write_object(value), "value 0"),
-        (lambda: TextMessage().properties.update(orders=value), "property orders"),
-        (lambda: TextMessage().set_object_property("orders", value), "property orders"),
+        (lambda: TextMessage().properties.update(orders=value), "property 'orders'"),
+        (lambda: TextMessage().set_object_property("orders", value), "property 'orders'"),
     ):
         with pytest.raises(MessageFormatError, match=f"^{name} cannot be"):
             make()

@@ -134,7 +134,7 @@ def test_members_of_enumerations_are_their_values(value: Any, plain: Any) -> Non
 def test_unsupported_values_are_rejected(value: Any) -> None:
     message = TextMessage("x")
     for write in (message.properties.__setitem__, message.set_object_property):
-        with pytest.raises(MessageFormatError, match="property a cannot be"):
+        with pytest.raises(MessageFormatError, match="property 'a' cannot be"):
             write("a", value)
 
 
@@ -329,7 +329,7 @@ def test_conversion_table(written: str, value: Any, readable: dict[str, Any], re
             readable[read] + 0.0 if read in ("float", "double") else readable[read]
         )
     else:
-        with pytest.raises(MessageFormatError, match=f"property a has type {written} and cannot be read as {read}"):
+        with pytest.raises(MessageFormatError, match=f"property 'a' has type {written} and cannot be read as {read}"):
             getattr(message, f"get_{read}_property")("a")
 
 
@@ -371,7 +371,7 @@ def test_missing_or_null_property(present: bool) -> None:
     assert message.get_boolean_property("a") is False
     assert message.get_string_property("a") is None and message.get_object_property("a") is None
     for read in ("byte", "short", "int", "long", "float", "double"):
-        with pytest.raises(NumberFormatError, match="property a is missing"):
+        with pytest.raises(NumberFormatError, match="property 'a' is not set"):
             getattr(message, f"get_{read}_property")("a")
 
 

@@ -92,10 +92,10 @@ async def test_type_conversions_on_received_message(api: Api) -> None:
     assert (received.get_long("b"), received.get_string("b"), received.get_int("s")) == (7, "7", 7)
     assert (received.get_string("c"), received.get_double("s"), received.get_boolean("s")) == ("7", 7.0, False)
     for read in (received.get_boolean, received.get_double, received.get_char):
-        with pytest.raises(jmsish.MessageFormatError, match="item b .*byte"):
+        with pytest.raises(jmsish.MessageFormatError, match="item 'b' .*byte"):
             read("b")
     assert (received.get_int_property("b"), received.get_double_property("s")) == (7, 7.5)
-    with pytest.raises(jmsish.MessageFormatError, match="property b .*short.*byte"):
+    with pytest.raises(jmsish.MessageFormatError, match="property 'b' .*short.*byte"):
         received.get_byte_property("b")
     with pytest.raises(ValueError, match="not a valid int"):
         received.get_int_property("s")
@@ -113,9 +113,9 @@ async def test_non_jms_values_are_rejected(api: Api, value: Any, name: str) -> N
     """AMQP could carry some of these, but a JMS application could not read them."""
     env = await create_env(api, "auto")
     producer = await env.session.create_producer(env.destination)
-    with pytest.raises(jmsish.MessageFormatError, match=f"^item orders .*type {name}: "):
+    with pytest.raises(jmsish.MessageFormatError, match=f"^item 'orders' .*type {name}: "):
         await producer.send({"ok": 1, "orders": value})
-    with pytest.raises(jmsish.MessageFormatError, match=f"^property orders .*type {name}: "):
+    with pytest.raises(jmsish.MessageFormatError, match=f"^property 'orders' .*type {name}: "):
         await producer.send("x", properties={"orders": value})
     with pytest.raises(jmsish.MessageFormatError, match=f"^value 1 .*type {name}: "):
         await producer.send([0, value])
