@@ -27,6 +27,11 @@ def _read_idle_timeout(name: str, text: str) -> Any:
     return max(_DELAY_MS.read(name, text), 0)
 
 
+def _read_socket_timeout(name: str, text: str) -> Any:
+    """Qpid JMS passes this timeout to Netty, where 0 means no limit."""
+    return _TIMEOUT_MS.read(name, text) or None
+
+
 QPID_NAMES: Mapping[str, tuple[str, Callable[[str, str], Any]]] = {
     "jms.prefetchPolicy.all": ("prefetch", _INTEGER.read),
     "jms.prefetchPolicy.queuePrefetch": ("queue_prefetch", _LIMIT.read),
@@ -37,7 +42,7 @@ QPID_NAMES: Mapping[str, tuple[str, Callable[[str, str], Any]]] = {
     "jms.localMessagePriority": ("local_priority", FLAG.read),
     "jms.validatePropertyNames": ("validate_property_names", FLAG.read),
     "jms.connectTimeout": ("connect_timeout", _TIMEOUT_MS.read),
-    "transport.connectTimeout": ("connect_timeout", _TIMEOUT_MS.read),
+    "transport.connectTimeout": ("connect_timeout", _read_socket_timeout),
     "jms.requestTimeout": ("request_timeout", _TIMEOUT_MS.read),
     "jms.sendTimeout": ("send_timeout", _TIMEOUT_MS.read),
     "jms.closeTimeout": ("close_timeout", _TIMEOUT_MS.read),
@@ -113,9 +118,11 @@ QPID_UNSUPPORTED: Mapping[str, tuple[str | None, str]] = {
     "jms.forceAsyncSend": ("false", _USE_ASYNC_SEND),
     "jms.localMessageExpiry": ("true", "expired messages are always filtered; send without a time to live"),
     "jms.messageIDPolicy.*": ("default", "message IDs are always strings; put other IDs in jms_correlation_id"),
+    "jms.prefetchPolicy.maxPrefetchSize": (None, "set the prefetch itself with jms.prefetchPolicy.all"),
     "jms.presettlePolicy.*": ("false", f"consume with AcknowledgeMode.NONE; {_USE_ASYNC_SEND}"),
     "jms.receiveLocalOnly": ("false", _USE_TIMEOUT),
     "jms.receiveNoWaitLocalOnly": ("false", _USE_TIMEOUT),
+    "jms.remoteURI": (None, "use its value as the URL"),
     "jms.tracing": ("noop", "call jmsish.otel.instrument(), or pass tracing as a keyword"),
     "jms.validateSelector": ("true", "selectors are always validated; use the standard JMS syntax"),
     "amqp.allowNonSecureRedirects": ("false", "list the non-TLS broker in a failover: URL"),

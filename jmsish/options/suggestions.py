@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from difflib import get_close_matches
 
+_MAX_LISTED = 20
+
 # Synonyms are normalised: lower case, without underscores.
 _SYNONYMS = {
     "username": "user login userid",
@@ -43,10 +45,12 @@ def closest_name(name: str, known: Collection[str]) -> str | None:
 
 
 def unknown_name(label: str, name: str, known: Iterable[str]) -> str:
-    """Return an error message that suggests the closest known name, or else lists them all."""
+    """Return an error message that suggests the closest known name, or else lists the names if they are few."""
     known = sorted(known)
     if suggestion := closest_name(name, known):
         return f"unknown {label} {name!r}: did you mean {suggestion!r}?"
+    if len(known) > _MAX_LISTED:
+        return f"unknown {label} {name!r}: see the options reference in the manual"
     return f"unknown {label} {name!r}: expected one of {', '.join(known)}"
 
 

@@ -250,7 +250,9 @@ class _Parser:
 
     def _parse_scheme(self, address: str) -> str:
         scheme, separator, _ = address.lower().partition("://")
-        if scheme.startswith(("failover", "discovery:")):
+        if scheme.startswith(('"', "'", "<", "`")):
+            raise self._error(address, f"it starts with {scheme[0]}; remove the quotes or brackets around it")
+        if scheme.startswith(("failover", "discovery:", "(")):
             raise self._error(address, "list all brokers in a single failover:(amqp://a,amqp://b)")
         if not separator:
             raise self._error(address, "expected a form such as amqp://host:port or vm://name")

@@ -124,7 +124,7 @@ INVALID = [
     ({"prefetch": True}, TypeError, "prefetch .*integer"),
     ({"prefetch": None}, TypeError, "prefetch .*integer"),
     ({"prefech": 1}, ValueError, "did you mean 'prefetch'"),
-    ({"zzz": 1}, ValueError, "'zzz'.*cancel_on_commit"),
+    ({"zzz": 1}, ValueError, "'zzz'.*options reference"),
     ({"cancel_on_commit": "allways"}, ValueError, "did you mean 'always'"),
     ({"cancel_on_commit": 1}, TypeError, "one of auto, always, never"),
     ({"local_priority": 1}, TypeError, "True or False"),
@@ -205,12 +205,21 @@ def test_credentials_are_decoded_and_not_shown() -> None:
     assert (by_query.username, by_query.password) == ("a", "b+c")
 
 
+def test_transport_connect_timeout_of_zero_means_no_limit() -> None:
+    assert parse_url("amqp://h?transport.connectTimeout=0").options.connect_timeout is None
+    assert parse_url("amqp://h?transport.connectTimeout=1500").options.connect_timeout == 1.5
+
+
 INVALID_URLS = [
     ("ampq://h", "ampq.*did you mean 'amqp'.*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
     ("ampqs://h", "did you mean 'amqps'"),
     ("http://h", r"http.*unknown scheme.*known: vm, amqp, amqps, amqpws, amqpwss, failover"),
     ("localhost:5672", "such as amqp://host:port"),
     ("", "such as amqp"),
+    ('"amqp://h"', "remove the quotes"),
+    ("'Endpoint=sb://h/;SharedAccessKeyName=a;SharedAccessKey=b'", "remove the quotes"),
+    ("(amqp://a,amqp://b)", "single failover"),
+    ("amqp://h?jms.prefetchPolicy.maxPrefetchSize=5", "with jms.prefetchPolicy.all"),
     ("amqp://", "host is missing"),
     ("amqp://:5672", "host is missing"),
     ("failover:(amqp://a,,amqp://b)", "invalid host"),
