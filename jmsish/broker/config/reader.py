@@ -64,10 +64,12 @@ class ErrorCollector:
 class ConfigTable:
     """One configuration table. Reading an invalid value records an error and returns the default."""
 
-    __slots__ = ("errors", "values", "location")
+    __slots__ = ("errors", "values", "location", "name")
 
-    def __init__(self, value: object, location: str, errors: ErrorCollector) -> None:
+    def __init__(self, value: object, location: str, errors: ErrorCollector, name: str | None = None) -> None:
         self.location = location
+        self.name = name
+        """The last part of the header, if the user chose it, as in ``[queues.NAME]``."""
         self.errors = errors
         self.values: Mapping[str, Any] = {}
         if not isinstance(value, Mapping):
@@ -87,9 +89,14 @@ class ConfigTable:
 
     def check_keys(self, known: Sequence[str]) -> None:
         """Record an error for each unknown key."""
-        for key in self.values:
-            if key not in known:
-                self.errors.add(f"unknown key {key!r} in {self.location}: {suggest_name(key, tuple(known))}")
+        for key, value in self.values.items():
+            if key in known:
+                continue
+            hint = suggest_name(key, tuple(known))
+            if self.name is not None and isinstance(value, Mapping):  # TOML reads [queues.a.b] as a table inside "a"
+                header = self.location.removesuffix(f"{self.name}]") + f'"{self.name}.{key}"]'
+                hint = f"a name with a dot needs quotes, as in {header}; otherwise, {hint}"
+            self.errors.add(f"unknown key {key!r} in {self.location}: {hint}")
 
     def report_invalid(self, key: str, expected: str) -> None:
         """Record that a key has an invalid value."""
@@ -159,7 +166,7 @@ class ConfigTable:
         """Return the subtables ``[key.NAME]`` by name."""
         outer = self.subtable(key)
         return {
-            name: ConfigTable(value, f"{self._prefix}{key}.{name}]", self.errors)
+            name: ConfigTable(value, f"{self._prefix}{key}.{name}]", self.errors, name)
             for name, value in outer.values.items()
         }
 
@@ -167,7 +174,8 @@ class ConfigTable:
         """Return the array of tables ``[[key]]``. Errors number them from 1."""
         value = self.values.get(key, ())
         if isinstance(value, (str, bytes)) or not isinstance(value, Sequence):
-            self.errors.add(f"[[{key}]] must be a list of tables, not {type(value).__name__}")
+            hint = "; write its header with double brackets" if isinstance(value, Mapping) else ""
+            self.errors.add(f"[[{key}]] must be a list of tables, not {type(value).__name__}{hint}")
             return []
         return [ConfigTable(item, f"[[{key}]] {number}", self.errors) for number, item in enumerate(value, 1)]
 

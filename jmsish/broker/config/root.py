@@ -25,7 +25,7 @@ from jmsish.broker.config.router import (
     read_multicast,
     read_router,
 )
-from jmsish.broker.config.settings import DEFAULT, MAX_CONNECTIONS, QueueSettings, VhostSettings
+from jmsish.broker.config.settings import DEFAULT, MAX_CONNECTIONS, SETTING_NAMES, QueueSettings, VhostSettings
 from jmsish.broker.config.users import read_users
 from jmsish.broker.config.vhosts import read_vhosts
 
@@ -153,11 +153,13 @@ def _read_queues(config: ConfigTable) -> tuple[dict[str, QueueSettings], frozens
     for name, table in config.subtables("queues").items():
         with table.errors.collect():
             check_queue_name(name, table.location)
+        table.check_keys(SETTING_NAMES)
         valid = {}
         for key, value in table.values.items():
-            with table.errors.collect():
-                QueueSettings.from_mapping({key: value}, table.location)  # one at a time, to report every error
-                valid[key] = value
+            if key in SETTING_NAMES:
+                with table.errors.collect():
+                    QueueSettings.from_mapping({key: value}, table.location)  # one at a time, to report every error
+                    valid[key] = value
         with table.errors.collect():
             queues[name] = QueueSettings.from_mapping(valid, table.location)
         if table.get("durable") is False:

@@ -104,7 +104,7 @@ def test_all_errors_are_reported_together() -> None:
     places = (
         "'polcy' in the configuration", "[policy] max_message_size", "[policy] transaction_timeout",
         "[policy] auto_create", "'passwort' in [users.alice]", "password in [users.alice]", "[users.bob]",
-        "[queues.q]: max_messages", "[queues.q]: overflow", "'durables' of [queues.q]", "[queues.$management]",
+        "[queues.q]: max_messages", "[queues.q]: overflow", "'durables' in [queues.q]", "[queues.$management]",
         "[exchanges.a/b]: invalid", "[exchanges.a/b]: the type", "[exchanges.a/b]: durable",
         "[exchanges.amq.topic]: its type", "[[bindings]] 1: there is no queue 'r'", "'quue' in [[bindings]] 2",
         "[[bindings]] 2 needs the key 'exchange'", "[[bindings]] 2 needs the key 'queue'", "[[listeners]] 1 host",
@@ -209,3 +209,10 @@ def test_reserved_queue_names_are_rejected(name: str) -> None:
 def test_name_with_unpaired_surrogate_is_rejected() -> None:
     with pytest.raises(ValueError, match="unpaired surrogate"):
         Broker("test", clock=lambda: 0.0).declare_exchange("a\udc00", "topic")
+
+
+@pytest.mark.parametrize("section", ["queues", "exchanges", "users", "vhosts"])
+def test_unquoted_dotted_name_gets_the_quoted_header(section: str) -> None:
+    with pytest.raises(ConfigurationError) as raised:
+        BrokerConfig.from_mapping({section: {"orders": {"dead": {}}}})
+    assert f'[{section}."orders.dead"]' in raised.value.errors[0]
