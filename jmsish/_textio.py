@@ -64,6 +64,8 @@ def parse_toml(text: str) -> dict[str, Any]:
         rest = text.split("\n")[int(position[1]) - 1][int(position[2]) - 1 :] if position else ""
         hint = next((f"; {hint}" for prefixes, hint in _TOML_HINTS.items() if rest.startswith(prefixes)), "")
         raise TextError(f"{error}{hint}") from None
+    except RecursionError:
+        raise TextError("a value is nested too deeply") from None
     return parsed
 
 

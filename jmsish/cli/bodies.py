@@ -14,9 +14,16 @@ from typing import Any
 
 import jmsish
 from jmsish.cli.errors import UsageError
-from jmsish.types import Array, ULong
+from jmsish.types import Array, Decimal32, ULong
 
-HEADERS = ("type", "correlation-id", "reply-to", "priority", "time-to-live", "delivery-delay", "delivery-mode")
+HEADERS = (
+    "type", "correlation-id", "reply-to", "content-type", "content-encoding", "priority", "time-to-live",
+    "delivery-delay", "delivery-mode",
+)  # fmt: skip
+"""The headers that a sender can set."""
+# An envelope also has these, which describe the original send and delivery.
+_READ_ONLY_HEADERS = ("message-id", "destination", "timestamp", "expiration", "redelivered", "delivery-count")
+_HEADER_NAMES = {name.replace("-", ""): name for name in HEADERS + _READ_ONLY_HEADERS}
 DEAD_LETTER_PREFIX = "x-opt-dead-letter-"
 
 _PROPERTY_TYPES: dict[str, Callable[[str], Any]] = {
@@ -52,10 +59,15 @@ def parse_property(text: str) -> tuple[str, Any]:
 
 def parse_header(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
-    name = name.lower().removeprefix("jms").lstrip("_-").replace("_", "-")
+    name = _header_name(name)
     if not equals or name not in HEADERS:
         raise UsageError(f"invalid --header {text!r}: expected NAME=VALUE, where NAME is one of {', '.join(HEADERS)}")
     return name, value
+
+
+def _header_name(name: str) -> str:
+    """Normalise spellings such as ``correlation_id`` and ``JMSCorrelationID``. An unknown name is returned as it is."""
+    return _HEADER_NAMES.get(name.lower().removeprefix("jms").replace("_", "").replace("-", ""), name)
 
 
 def parse_json_message(line: str) -> jmsish.Message:
@@ -79,16 +91,18 @@ def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
             message.properties[name] = value
         elif name not in _DELIVERY_PROPERTIES:
             message._properties[name] = _from_json(value)
-    if headers.get("content-type"):
-        message.content_type = str(headers["content-type"])
-    if headers.get("content-encoding"):
-        message.content_encoding = str(headers["content-encoding"])
-    return message, {name: str(value) for name, value in headers.items() if name in HEADERS and value is not None}
+    headers = {_header_name(name): str(value) for name, value in headers.items() if value is not None}
+    if unknown := headers.keys() - _HEADER_NAMES.values():
+        raise ValueError(f'unknown header {min(unknown)!r:.60}: use "properties", or one of {", ".join(HEADERS)}')
+    return message, {name: value for name, value in headers.items() if name in HEADERS}
 
 
 def parse_json(text: str) -> Any:
-    """Parse JSON. A repeated key raises ValueError, because all but its last value would be dropped."""
-    return json.loads(text, object_pairs_hook=_unique_keys)
+    """Parse JSON, or raise ValueError. A repeated key is an error, because all but its last value would be dropped."""
+    try:
+        return json.loads(text, object_pairs_hook=_unique_keys)
+    except RecursionError:
+        raise ValueError("the JSON value is nested too deeply") from None
 
 
 def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -104,7 +118,8 @@ def _parse_line(line: str) -> Any:
     try:
         return parse_json(line)
     except json.JSONDecodeError as error:
-        raise ValueError(f"not JSON: {error.msg} (column {error.colno}); expected one value per line") from error
+        expected = "expected one value per line, as `jq -c` writes"
+        raise ValueError(f"not JSON: {error.msg} (column {error.colno}); {expected}") from error
 
 
 def _typed_message(type_name: object, value: Any) -> jmsish.Message:
@@ -162,6 +177,8 @@ def _from_json(value: Any) -> Any:
 
 def to_json(value: Any) -> Any:
     """Convert a body or property value to JSON types. Values with no JSON equivalent become strings."""
+    if isinstance(value, Decimal32):  # a subclass of bytes; a JSON number would be rounded by most readers
+        return str(value.to_decimal())
     if isinstance(value, (bytes, bytearray, memoryview)):
         return {"base64": base64.b64encode(bytes(value)).decode("ascii")}
     if value is None or isinstance(value, (bool, int, float, str)):
@@ -177,6 +194,8 @@ def format_body(body: Any) -> str:
     """Return text and UTF-8 bytes unchanged, and any other body as JSON."""
     if body is None:
         return ""
+    if isinstance(body, Decimal32):
+        return str(body.to_decimal())
     if isinstance(body, (bytes, bytearray)):
         with suppress(UnicodeDecodeError):
             return body.decode("utf-8")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import io
 import os
-import re
 import signal
 import sys
 import traceback
@@ -13,10 +12,9 @@ from collections.abc import Container, Sequence
 from importlib import import_module
 
 from jmsish._version import VERSION
-from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.errors import FAILURES, UsageError, describe
 from jmsish.cli.output import log_to_stderr, mask_secrets, print_error
 from jmsish.cli.parsing import OneLineParser, add_diagnostic_arguments, add_subparser
-from jmsish.errors import JMSError
 
 COMMANDS = {
     "demo": ("demo.command", "process orders in transactions and verify the result"),
@@ -58,8 +56,6 @@ Run `jmsish COMMAND --help` for details.
 Exit status: 0 success, 1 failure (explained on standard error), 2 invalid usage.
 """
 
-# A selector error ends with the selector and a caret, which are meaningless once joined into one line.
-CARET = re.compile(r":\n[^\n]*\n *\^")
 BROKEN_PIPE_STATUS = 141  # 128 + SIGPIPE, which Windows does not define
 
 
@@ -93,7 +89,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return handle_broken_pipe()
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
-    except (JMSError, CommandError, UsageError, OSError, ValueError, TypeError, ImportError, MemoryError) as error:
+    except FAILURES as error:
         return report(error, arguments)
 
 
@@ -115,16 +111,6 @@ def report(error: BaseException, arguments: argparse.Namespace) -> int:
         print(mask_secrets("".join(traceback.format_exception(error))), end="", file=sys.stderr)
     print_error(describe(error))
     return 2 if isinstance(error, UsageError) else 1
-
-
-def describe(error: BaseException) -> str:
-    """Return the error's message, with its class name where that adds information."""
-    if isinstance(error, MemoryError):
-        return "out of memory"
-    if isinstance(error, OSError) and error.strerror:
-        return f"{error.filename}: {error.strerror}" if error.filename else error.strerror
-    text = CARET.sub("", str(error)) or type(error).__name__
-    return f"{text} ({type(error).__name__})" if isinstance(error, (JMSError, TypeError)) else text
 
 
 if __name__ == "__main__":

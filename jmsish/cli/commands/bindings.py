@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 from typing import Any
 
 from jmsish._textio import decode_text, parse_toml
@@ -103,7 +102,7 @@ def parse_argument(text: str) -> tuple[str, Any]:
     if not equals or not name:
         raise UsageError(f"--argument {text!r} is not NAME=VALUE")
     try:
-        parsed = json.loads(value)
+        parsed = parse_json(value)
     except ValueError:
         return name, value
     return name, value if isinstance(parsed, (list, dict)) else parsed

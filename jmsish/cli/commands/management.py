@@ -6,6 +6,7 @@ import argparse
 import json
 from typing import Any
 
+from jmsish.cli.bodies import parse_json
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import UsageError
 from jmsish.cli.management import ManagementClient, open_management
@@ -96,7 +97,7 @@ def parse_setting(text: str) -> tuple[str, Any]:
     if not equals or not name:
         raise UsageError(f"{text!r} is not NAME=VALUE")
     try:
-        parsed = json.loads(value)
+        parsed = parse_json(value)
     except ValueError:
         return name, value
     return name, parsed if isinstance(parsed, (bool, int, float)) else value

@@ -6,14 +6,14 @@ import argparse
 import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from typing import IO, Any
 
 import jmsish
 from jmsish.cli import bodies
 from jmsish.cli.connection import add_connection_arguments, connect, send_confirmed
-from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.errors import FAILURES, CommandError, UsageError, describe
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
 from jmsish.cli.output import print_error
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
@@ -35,8 +35,9 @@ A destination is queue://NAME or topic://NAME; a bare name is a queue.
 With --json, a string becomes a TextMessage, a flat object a MapMessage, a flat array a StreamMessage, a nested value
 an ObjectMessage, {"base64": "..."} a BytesMessage, and null a message without a body.
 Property types: string (default), boolean, byte, short, int, long, float, double.
-Headers: type, correlation-id, reply-to, priority, time-to-live (seconds), delivery-delay (seconds),
-delivery-mode (persistent or non-persistent).
+Headers: type, correlation-id, reply-to, content-type, content-encoding, priority, time-to-live (seconds),
+delivery-delay (seconds), delivery-mode (persistent or non-persistent).
+Sending stops at the first error, which names the line and the number of messages already sent.
 """
 
 
@@ -71,39 +72,72 @@ def configure(parser: OneLineParser) -> None:
 
 @dataclass
 class Outgoing:
-    """A message, its headers by their command-line names, and optionally a stream that supplies its body."""
+    """A message to send."""
 
     message: jmsish.Message
     headers: dict[str, str] = field(default_factory=dict)
+    """Headers by their command-line names."""
     stream: IO[bytes] | None = None
+    """Supplies the body, if it is streamed."""
+    location: str = ""
+    """The file and line that it came from, as a prefix for errors."""
 
 
 def run(arguments: argparse.Namespace) -> int:
     check_arguments(arguments)
     properties = dict(bodies.parse_property(text) for text in arguments.property)
     headers = dict(bodies.parse_header(text) for text in arguments.header)
+    try:
+        apply_headers(jmsish.Message(), headers)  # report an invalid value before connecting
+    except ValueError as error:
+        raise UsageError(str(error)) from error
     target = parse_destination(arguments.destination)
     overrides = {} if arguments.timeout is None else {"send_timeout": arguments.timeout}
     with ExitStack() as stack:
         messages = open_messages(arguments, stack)  # report a missing file before connecting
         connection = stack.enter_context(connect(arguments, **overrides))
         session = connection.create_session(transacted=arguments.transacted or arguments.batch is not None)
-        producer = session.create_producer(target)
-        sent = 0
-        for sent, outgoing in enumerate(messages, 1):
-            options = apply_headers(outgoing.message, outgoing.headers | headers)
-            options.update(properties=properties, stream=outgoing.stream)
-            if not session.transacted and options.get("delivery_mode") == jmsish.DeliveryMode.NON_PERSISTENT:
-                send_confirmed(producer, outgoing.message, arguments.timeout, **options)
-            else:
-                producer.send(outgoing.message, **options)
-            if arguments.batch and sent % arguments.batch == 0:
-                session.commit()
-        if session.transacted:
-            session.commit()
+        sent = send_all(session, target, messages, headers, properties, arguments)
     if not sent:
         print_error("nothing was sent: the input is empty")
     return 0
+
+
+def send_all(
+    session: jmsish.Session,
+    target: jmsish.Destination,
+    messages: Iterable[Outgoing],
+    headers: dict[str, str],
+    properties: dict[str, Any],
+    arguments: argparse.Namespace,
+) -> int:
+    """Send the messages and return their number. An error says how many were sent, so that a retry can skip them."""
+    producer = session.create_producer(target)
+    count = confirmed = 0
+    try:
+        for count, outgoing in enumerate(messages, 1):
+            try:
+                options = apply_headers(outgoing.message, outgoing.headers | headers)
+                options.update(properties=properties, stream=outgoing.stream)
+                if not session.transacted and options.get("delivery_mode") == jmsish.DeliveryMode.NON_PERSISTENT:
+                    send_confirmed(producer, outgoing.message, arguments.timeout, **options)
+                else:
+                    producer.send(outgoing.message, **options)
+            except FAILURES as error:
+                raise CommandError(outgoing.location + describe(error)) from error
+            if not session.transacted:
+                confirmed = count
+            elif arguments.batch and count % arguments.batch == 0:
+                session.commit()
+                confirmed = count
+        if session.transacted:
+            session.commit()
+    except FAILURES as error:
+        if not confirmed:
+            raise
+        progress = "the first message was" if confirmed == 1 else f"the first {confirmed} messages were"
+        raise CommandError(f"{describe(error)}; {progress} already sent") from error
+    return count
 
 
 def check_arguments(arguments: argparse.Namespace) -> None:
@@ -122,7 +156,7 @@ def check_arguments(arguments: argparse.Namespace) -> None:
 def open_messages(arguments: argparse.Namespace, stack: ExitStack) -> Iterator[Outgoing]:
     """Open the input now and return an iterator that reads it lazily."""
     if arguments.message is not None:
-        return parse_lines([arguments.message] * arguments.count, arguments, "--message")
+        return parse_lines((("--message: ", arguments.message) for _ in range(arguments.count)), arguments)
     path = arguments.lines if arguments.file is None else arguments.file
     try:
         stream = stack.enter_context(open_input(path))
@@ -144,9 +178,9 @@ def read_messages(stream: IO[bytes], path: str, arguments: argparse.Namespace) -
         if repetition:
             stream.seek(start)
         if arguments.file is None:
-            yield from parse_lines(
-                input_lines(stream, path, arguments.encoding, max_length), arguments, input_name(path)
-            )
+            lines = enumerate(input_lines(stream, path, arguments.encoding, max_length), 1)
+            located = ((f"{input_name(path)}, line {number}: ", line.removesuffix("\n")) for number, line in lines)
+            yield from parse_lines(located, arguments)
         elif arguments.text:
             text = "".join(input_lines(stream, path, arguments.encoding, translate_newlines=False))
             yield Outgoing(jmsish.TextMessage(text))
@@ -154,20 +188,21 @@ def read_messages(stream: IO[bytes], path: str, arguments: argparse.Namespace) -
             yield Outgoing(jmsish.BytesMessage(), stream=stream)
 
 
-def parse_lines(lines: Iterable[str], arguments: argparse.Namespace, name: str) -> Iterator[Outgoing]:
-    for number, line in enumerate(lines, 1):
-        text = line.removesuffix("\n")
+def parse_lines(lines: Iterable[tuple[str, str]], arguments: argparse.Namespace) -> Iterator[Outgoing]:
+    """Convert pairs of a location and a text to messages."""
+    for location, text in lines:
         if (arguments.json or arguments.envelope) and not text.strip():
             continue
         try:
             if arguments.envelope:
-                yield Outgoing(*bodies.parse_envelope(text))
+                message, headers = bodies.parse_envelope(text)
             else:
-                yield Outgoing(bodies.parse_json_message(text) if arguments.json else jmsish.TextMessage(text))
+                message, headers = bodies.parse_json_message(text) if arguments.json else jmsish.TextMessage(text), {}
         except (ValueError, jmsish.MessageFormatError) as error:
-            raise CommandError(f"{name}, line {number}: {error}") from error
+            raise CommandError(f"{location}{error}") from error
         except RecursionError:
-            raise CommandError(f"{name}, line {number}: the JSON value is nested too deeply") from None
+            raise CommandError(f"{location}the JSON value is nested too deeply") from None
+        yield Outgoing(message, headers, location=location)
 
 
 def apply_headers(message: jmsish.Message, headers: dict[str, str]) -> dict[str, Any]:
@@ -183,15 +218,33 @@ def apply_headers(message: jmsish.Message, headers: dict[str, str]) -> dict[str,
                 case "reply-to":
                     # Unlike a destination argument, this may name a temporary queue or topic.
                     message.jms_reply_to = jmsish.destination.parse_destination(value)
+                case "content-type":
+                    message.content_type = value or None
+                case "content-encoding":
+                    message.content_encoding = value or None
                 case "priority":
-                    options["priority"] = int(value)
+                    options["priority"] = priority(value)
                 case "time-to-live" | "delivery-delay":
-                    options[name.replace("-", "_")] = float(value)
+                    options[name.replace("-", "_")] = duration(value)
                 case "delivery-mode":
                     options["delivery_mode"] = delivery_mode(value)
-        except ValueError as error:
-            raise UsageError(f"header {name}: {error}") from error
+        except (ValueError, jmsish.MessageFormatError) as error:
+            raise ValueError(f"header {name}: {error}") from error
     return options
+
+
+def priority(text: str) -> int:
+    with suppress(ValueError):
+        if float(text) in range(10):  # some JSON writers turn 7 into 7.0
+            return int(float(text))
+    raise ValueError(f"{text!r} is not an integer from 0 to 9")
+
+
+def duration(text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        raise ValueError(f"{text!r} is not a number of seconds") from None
 
 
 def delivery_mode(text: str) -> jmsish.DeliveryMode:

@@ -1,7 +1,6 @@
 """Parses text, CSV and JSON Lines files into orders.
 
-A CSV row under a header and a flat JSON object become a `dict` (MapMessage). Everything else is sent as text, so no
-file is rejected for the shape of its data.
+A CSV row under a header and a flat JSON object become a `dict` (MapMessage). Any other row or value is sent as text.
 """
 
 from __future__ import annotations
@@ -13,6 +12,7 @@ import json
 import math
 import re
 from collections import Counter
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any
@@ -79,7 +79,7 @@ def detect_format(text: str, name: str = "") -> str:
         if lowered.endswith(suffix):
             return format
     first = text.lstrip().partition("\n")[0]
-    return "jsonl" if first.startswith("{") and _json_or_none(first) is not None else "text"
+    return "jsonl" if first.startswith("{") and _is_json(first) else "text"
 
 
 def split_lines(text: str) -> list[str]:
@@ -94,7 +94,7 @@ def _csv_bodies(text: str, delimiter: str | None) -> tuple[list[Body], tuple[str
     """Return the bodies, the column names (empty without a header) and the number of title rows."""
     if text.lstrip().startswith("```"):
         raise ValueError("the CSV data is inside a Markdown code fence; remove the ``` lines")
-    csv.field_size_limit(max(csv.field_size_limit(), len(text) + 1))
+    csv.field_size_limit(max(csv.field_size_limit(), len(text) + 2))
     if hint := re.match(r'(?i)"?sep=(.)"?(?=[\r\n])', text):  # Excel's delimiter declaration
         delimiter, text = hint[1], text[hint.end() :]
     delimiter = delimiter or max(_DELIMITERS, key=lambda candidate: _delimiter_score(text, candidate))
@@ -130,13 +130,21 @@ def _drop_unnamed_columns(rows: list[list[str]]) -> list[list[str]]:
     return [[cell for index, cell in enumerate(row) if index not in dropped] for row in (header, *rows[1:])]
 
 
-def _csv_rows(text: str, delimiter: str, limit: int | None = None) -> list[list[str]]:
-    """Return the rows that are not blank."""
-    reader = csv.reader(io.StringIO(text, newline=""), delimiter=delimiter, skipinitialspace=delimiter != " ")
+def _csv_reader(lines: Iterable[str], delimiter: str) -> Iterator[list[str]]:
+    reader = csv.reader(lines, delimiter=delimiter, skipinitialspace=delimiter != " ")
     try:
-        return list(islice((row for row in reader if any(cell.strip() for cell in row)), limit))
+        yield from reader
     except csv.Error as error:
         raise ValueError(f"line {reader.line_num} is not CSV: {error} (use --format text for plain lines)") from error
+
+
+def _csv_rows(text: str, delimiter: str) -> list[list[str]]:
+    """Return the rows that are not blank."""
+    # An unclosed quote silently takes in all later lines. The extra blank line is a row of its own only without one.
+    rows = list(_csv_reader([*io.StringIO(text, newline=""), "\n"], delimiter))
+    if rows[-1]:
+        raise ValueError(f'CSV row {len(rows)} has a " that is never closed (use --format text for plain lines)')
+    return [row for row in rows if any(cell.strip() for cell in row)]
 
 
 def _row_body(header: tuple[str, ...], row: list[str]) -> dict[str, Any]:
@@ -147,7 +155,8 @@ def _row_body(header: tuple[str, ...], row: list[str]) -> dict[str, Any]:
 
 def _delimiter_score(text: str, delimiter: str) -> tuple[int, int]:
     """Return (rows, cells) for the most common cell count above 1 when the sample is split at this delimiter."""
-    widths = Counter(len(row) for row in _csv_rows(text, delimiter, _SAMPLE_ROWS) if len(row) > 1)
+    rows = (row for row in _csv_reader(io.StringIO(text, newline=""), delimiter) if any(map(str.strip, row)))
+    widths = Counter(len(row) for row in islice(rows, _SAMPLE_ROWS) if len(row) > 1)
     return max(((count, width) for width, count in widths.items()), default=(0, 0))
 
 
@@ -188,18 +197,23 @@ def _json_bodies(text: str) -> list[Body]:
     for number, line in enumerate(split_lines(text), 1):
         if not line.strip():
             continue
-        value = _json_or_none(line)
-        if value is None and line.strip() != "null":
-            raise ValueError(f"line {number} is not JSON: {line.strip()[:60]!r} (use --format text for plain lines)")
+        try:
+            value = parse_json(line)
+        except json.JSONDecodeError as error:
+            hint = "use --format text for plain lines"
+            raise ValueError(f"line {number} is not JSON: {line.strip()[:60]!r} ({hint})") from error
+        except ValueError as error:
+            raise ValueError(f"line {number}: {error}") from error
         bodies.append(value if is_map_body(value) else line.strip())
     return bodies
 
 
-def _json_or_none(line: str) -> Any:
+def _is_json(line: str) -> bool:
     try:
-        return parse_json(line)
-    except json.JSONDecodeError:
-        return None
+        parse_json(line)
+    except ValueError as error:  # other errors concern valid JSON, and are reported later with their line
+        return not isinstance(error, json.JSONDecodeError)
+    return True
 
 
 def is_map_body(value: object) -> bool:

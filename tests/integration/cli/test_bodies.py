@@ -11,6 +11,7 @@ from jmsish.cli import bodies
 from jmsish.cli.connection import parse_target, url_with_options
 from jmsish.cli.errors import UsageError
 from jmsish.cli.parsing import parse_destination
+from jmsish.types import Decimal128
 
 
 @pytest.mark.parametrize(
@@ -137,3 +138,9 @@ def test_options_are_appended_to_url() -> None:
     assert url_with_options("amqp://h?a=b", ["amqp.vhost=v"]) == "amqp://h?a=b&amqp.vhost=v"
     with pytest.raises(UsageError, match="--option"):
         url_with_options("amqp://h", ["prefetch"])
+
+
+def test_decimals_are_printed_exactly() -> None:
+    amount = Decimal128(((6176 - 2) << 113 | 123456).to_bytes(16, "big"))
+    assert bodies.format_body(amount) == "1234.56"
+    assert bodies.to_json({"amount": amount}) == {"amount": "1234.56"}

@@ -180,3 +180,10 @@ def test_group_headings_and_padding_are_skipped():
 
 def test_unnamed_label_column_is_kept():
     assert bodies(b",qty\nlamp,2\n", "a.csv") == [{"column_1": "lamp", "qty": "2"}]
+
+
+@pytest.mark.parametrize("ending", [b"", b"\n"])
+def test_unclosed_quote_does_not_swallow_later_rows(ending: bytes) -> None:
+    with pytest.raises(ValueError, match="row 2 .* never closed"):
+        bodies(b'id,note\n1,"open\n2,b\n3,c' + ending, "a.csv")
+    assert bodies(b'id,note\n1,"two\nlines"' + ending, "a.csv") == [{"id": "1", "note": "two\nlines"}]

@@ -75,3 +75,51 @@ def test_config_encodings(run, run_failing, tmp_path):
     path.write_text("# café\n[queues.orders]\n", "cp1252")
     status, error = run_failing("broker", "--check", str(path))
     assert status == 1 and "line 1" in error and "UTF-8" in error
+
+
+@pytest.mark.parametrize("bad", ["{", '{"body": "\\ud800"}', '{"body": "x", "headers": {"priority": 12}}'])
+@pytest.mark.parametrize(("options", "sent"), [((), 3), (("--batch", "2"), 2), (("--transacted",), 0)])
+def test_error_names_the_line_and_the_messages_already_sent(broker, run_failing, bad, options, sent):
+    lines = '{"body": "a"}\n' * 3 + bad + '\n{"body": "z"}'
+    status, error = run_failing("send", broker.url, "q", "--envelope", *options, stdin=lines.encode())
+    assert status == 1 and "line 4" in error
+    assert bodies(broker, "q") == ["a"] * sent
+    assert f"first {sent} messages were already sent" in error if sent else "already sent" not in error
+
+
+def test_message_argument_keeps_its_final_newline(broker, run):
+    run("send", broker.url, "q", "-m", "a\n")
+    assert bodies(broker, "q") == ["a\n"]
+
+
+def test_envelope_headers_are_read_in_any_spelling_or_refused(broker, run, run_failing):
+    run(
+        "send",
+        broker.url,
+        "q",
+        "--envelope",
+        stdin='{"body": "x", "headers": {"JMSCorrelationID": "c", "priority": 7.0}}',
+    )
+    status, error = run_failing("send", broker.url, "q", "--envelope", stdin=b'{"body": "x", "headers": {"ttl": 5}}')
+    assert status == 1 and "'ttl'" in error
+    assert [(item.jms_correlation_id, item.jms_priority) for item in broker.queue("q").messages()] == [("c", 7)]
+
+
+@pytest.mark.parametrize("source", [(), ("--file", "-")])
+def test_content_type_header(broker, run, source):
+    run("send", broker.url, "q", "--header", "content-type=application/json", *source, stdin='{"a": 1}')
+    assert [(item.content_type, item.json()) for item in broker.queue("q").messages()] == [
+        ("application/json", {"a": 1})
+    ]
+
+
+@pytest.mark.parametrize(
+    ("command", "name"),
+    [("demo", "a.jsonl"), ("demo", "a.txt"), ("send URL q --json", "a.jsonl"), ("rebind URL amq.topic", "a.json"),
+     ("broker --check", "a.toml"), ("user list", "a.toml")],
+)  # fmt: skip
+def test_deep_nesting_is_refused(broker, run_failing, tmp_path, command, name):
+    nested = "[" * 200_000 + "]" * 200_000
+    (tmp_path / name).write_text(f"a = {nested}" if name.endswith(".toml") else f'{{"a": {nested}}}')
+    status, error = run_failing(*command.replace("URL", broker.url).split(), str(tmp_path / name))
+    assert status == 1 and "nested" in error
