@@ -16,8 +16,8 @@ from jmsish.cli import bodies
 
 MessageWriter = Callable[[jmsish.Message], None]
 
-_URL_PASSWORD = re.compile(r"(://[^\s:/]*:)\S*@")
-_SECRET_OPTION = re.compile(r"(?i)((?:password|token|secret|SharedAccessKey|SharedAccessSignature)=)[^\s;]+")
+_URL_PASSWORD = re.compile(r"(://?[^\s:/]*:)\S*@")  # pathlib turns // into /
+_SECRET_OPTION = re.compile(r"(?i)((?:password|token|secret|SharedAccessKey|SharedAccessSignature|\bsig)=)[^\s;]+")
 
 
 def mask_secrets(text: str) -> str:

@@ -29,6 +29,8 @@ from jmsish.cli.main import main
         "browse {url} q --option password=a&HUNTER=b",
         "browse {url} Endpoint=sb://localhost/;SharedAccessKey=HUNTER",
         "user add users.toml alice HUNTER",
+        "broker --check {url}",
+        "send {url} sb://host/q?sr=q&sig=HUNTER&se=1 -m x",
     ],
 )
 def test_secrets_are_not_printed(broker, capfd, line):
