@@ -20,6 +20,7 @@ from jmsish.broker.emulation.rabbitmq import (
     RabbitMQNodes,
 )
 from jmsish.broker.emulation.servicebus import ServiceBusConnection, ServiceBusNodes
+from jmsish.broker.emulation.solace import SolaceNodes
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.server.broker import Broker
 
@@ -37,6 +38,7 @@ _PARTS: Final = {
     "rabbitmq": _Parts(RabbitMQConnection, RabbitMQNodes, QuorumSettlement),
     "rabbitmq-3": _Parts(RabbitMQ3Connection, RabbitMQ3Nodes),
     "servicebus": _Parts(ServiceBusConnection, ServiceBusNodes),
+    "solace": _Parts(nodes=SolaceNodes),
 }
 
 
