@@ -9,7 +9,8 @@ from contextlib import redirect_stdout, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from sphinx.addnodes import pending_xref
+from docutils.nodes import field
+from sphinx.addnodes import desc, pending_xref
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
@@ -24,12 +25,20 @@ myst_heading_anchors = 3
 exclude_patterns = ["_build"]
 default_role = "py:obj"
 
+# Members that only the library uses, and original names that the compatibility page lists as aliases.
+HIDDEN_MEMBERS = """
+    blocks_change blocks_send capability delete_temporary disown kind_byte readable type_code writable
+    door grant holds joins knows leave octets prefetched waits
+""".split()
+
 autodoc_default_options = {"members": True}
 autodoc_member_order = "groupwise"
 autodoc_mock_imports = [] if find_spec("proton") else ["proton", "jmsish.engine.proton"]
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented_params"
+autodoc_type_aliases = {"Body": "Body"}
 autodoc_preserve_defaults = True
+napoleon_numpy_docstring = False
 napoleon_use_ivar = True
 toc_object_entries_show_parents = "hide"
 
@@ -46,11 +55,19 @@ def command_help(*command):
     return output.getvalue()
 
 
+def subcommand_sections(*command):
+    """Yield a Markdown section for each subcommand, including nested ones such as `user add`."""
+    listing = re.search(r"^  (?:COMMAND|ACTION)\n((?: {4}.*\n)+)", command_help(*command), re.MULTILINE)
+    for name in re.findall(r"^ {4}(\w+)", listing[1], re.MULTILINE) if listing else ():
+        path = (*command, name)
+        yield f"\n##{'#' * len(path)} {' '.join(path)}\n\n```text\n{command_help(*path)}```\n"
+        yield from subcommand_sections(*path)
+
+
 def insert_command_help(app, page, source):
     if page == "reference/cli":
         os.environ["COLUMNS"] = "100"
-        commands = re.findall(r"^    (\w+) ", command_help(), re.MULTILINE)
-        source[0] += "".join(f"\n### {name}\n\n```text\n{command_help(name)}```\n" for name in commands)
+        source[0] += "".join(subcommand_sections())
 
 
 def unlink_builtins(app, doctree):
@@ -60,6 +77,32 @@ def unlink_builtins(app, doctree):
             node.replace_self(node.children)
 
 
+def remove_class_return_types(app, doctree):
+    """Remove the return type that Sphinx copies from __new__ into a class's description."""
+    for node in list(doctree.findall(field)):
+        owner = node.parent.parent.parent
+        if isinstance(owner, desc) and owner["objtype"] == "class" and node[0].astext() == "Return type":
+            node.parent.remove(node)
+
+
+def protect_colon(app, what, name, obj, options, lines):
+    """Give an attribute an empty type, or Napoleon takes the text before its first colon for one."""
+    if what in ("attribute", "property") and lines and ": " in lines[0]:
+        lines[0] = f": {lines[0]}"
+
+
+def skip_hidden_member(app, what, name, obj, skip, options):
+    return name in HIDDEN_MEMBERS or None
+
+
+def skip_private_bases(app, name, obj, options, bases):
+    bases[:] = [base.__base__ if base.__name__.startswith("_") else base for base in bases]
+
+
 def setup(app):
+    app.connect("autodoc-process-bases", skip_private_bases)
+    app.connect("autodoc-process-docstring", protect_colon, priority=400)  # before Napoleon
+    app.connect("autodoc-skip-member", skip_hidden_member)
+    app.connect("doctree-read", remove_class_return_types)
     app.connect("doctree-read", unlink_builtins)
     app.connect("source-read", insert_command_help)

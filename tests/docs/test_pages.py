@@ -53,6 +53,14 @@ def test_linked_files_exist(page):
     assert [link for link in links if not ((ROOT / page).parent / link).exists()] == []
 
 
+@pytest.mark.parametrize("page", PAGES)
+def test_linked_headings_exist(page):
+    """Sphinx checks the manual's own links, but not those of the README and the other files outside docs."""
+    for path, anchor in re.findall(r"\]\(([^):#]*)#([^)]+)\)", read(page)):
+        headings = re.findall(r"^#+ (.*)", read((ROOT / page).parent / path if path else page), re.MULTILINE)
+        assert anchor in [re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings]
+
+
 @pytest.mark.parametrize("name", ["run", "test"])
 def test_readme_command_is_one_line(name):
     assert len(re.findall(rf"<!-- command: {name} -->\n```bash\n.+\n```", read("README.md"))) == 1

@@ -1,6 +1,7 @@
 """Compare the reference pages with the code."""
 
 import dataclasses
+import inspect
 import pkgutil
 import re
 
@@ -13,6 +14,7 @@ from jmsish.selector.lexer import DEPTH_LIMIT, LENGTH_LIMIT
 from jmsish.selector.like import PATTERN_LIMIT
 from tests.support.docs.pages import PAGES, ROOT, code_blocks, read, run_python
 
+API_PAGES = "".join(read(page) for page in PAGES if "/api/" in page)
 SELECTORS = "docs/reference/selectors.md"
 
 
@@ -21,8 +23,14 @@ def test_generated_tables_are_current():
 
 
 def test_every_export_is_in_the_api_reference():
-    text = "".join(read(page) for page in PAGES if "/api/" in page)
-    assert set(jmsish.__all__) - set(re.findall(r":: jmsish\.(\w+)", text)) == {"__version__"}
+    assert set(jmsish.__all__) - set(re.findall(r":: jmsish\.(\w+)", API_PAGES)) == {"__version__"}
+
+
+@pytest.mark.parametrize("name", ["aio", "app", "broker", "embedded", "message", "options", "profiles", "types"])
+def test_every_public_class_is_in_the_api_reference(name):
+    module = pkgutil.resolve_name(f"jmsish.{name}")
+    classes = {export for export in module.__all__ if inspect.isclass(getattr(module, export))}
+    assert classes - set(re.findall(r"[.`](\w+)", API_PAGES)) <= {"Broker", "ServerConnection", "Grant"}
 
 
 def test_every_policy_key_is_documented():
