@@ -8,7 +8,12 @@ import os
 from asyncio import sleep as sleep
 from collections import deque
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from queue import SimpleQueue
+from threading import Thread
 from typing import Any, NamedTuple
 
 from jmsish.app.context import ListenerContext
@@ -92,25 +97,48 @@ def check_handler(handler: Handler) -> None:
     """Accept both plain and async functions."""
 
 
-async def call_handler(handler: Handler, body: object, context: ListenerContext) -> object:
-    """Call a handler. A plain function runs in a thread, so that it cannot block the event loop."""
-    try:
-        if handler.is_async:
-            result = handler.call(body, context)
-        else:
-            result = await asyncio.to_thread(_call_in_thread, handler, body, context)
-        while inspect.isawaitable(result):
-            result = await result
-    except asyncio.CancelledError as error:
-        cancelling = getattr(asyncio.current_task(), "cancelling", None)  # Python 3.11 and later
-        if cancelling is None or cancelling():
-            raise
-        raise RuntimeError(f"handler {handler.name} awaited a cancelled task or future") from error
-    return result
+class HandlerRunner:
+    """Calls a handler for one slot. A plain function runs in a thread, so that it cannot block the event loop."""
 
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        if not handler.is_async:
+            # Not an executor: the loop's own has few threads, and any executor makes Ctrl-C wait for the handler.
+            Thread(target=self._run_calls, name=f"jmsish {handler.name}", daemon=True).start()
 
-def _call_in_thread(handler: Handler, body: object, context: ListenerContext) -> object:
-    try:
-        return handler.call(body, context)
-    except StopIteration as error:  # an asyncio future cannot hold it, and would never complete
-        raise RuntimeError(f"handler {handler.name} raised StopIteration") from error
+    async def call(self, body: object, context: ListenerContext) -> object:
+        handler = self._handler
+        try:
+            if handler.is_async:
+                result = handler.call(body, context)
+            else:
+                future: Future[object] = Future()
+                self._calls.put(partial(copy_context().run, self._call_in_thread, future, body, context))
+                result = await asyncio.wrap_future(future)
+            while result is not None and inspect.isawaitable(result):
+                result = await result
+        except asyncio.CancelledError as error:
+            cancelling = getattr(asyncio.current_task(), "cancelling", None)  # Python 3.11 and later
+            if cancelling is None or cancelling():
+                raise
+            raise RuntimeError(f"handler {handler.name} awaited a cancelled task or future") from error
+        return result
+
+    def _run_calls(self) -> None:
+        while call := self._calls.get():
+            call()
+
+    def _call_in_thread(self, future: Future[object], body: object, context: ListenerContext) -> None:
+        if not future.set_running_or_notify_cancel():
+            return
+        try:
+            try:
+                future.set_result(self._handler.call(body, context))
+            except StopIteration as error:  # an asyncio future cannot hold it, and would never complete
+                raise RuntimeError(f"handler {self._handler.name} raised StopIteration") from error
+        except BaseException as error:
+            future.set_exception(error)
+
+    def close(self) -> None:
+        self._calls.put(None)

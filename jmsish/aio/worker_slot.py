@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
-from jmsish.aio.concurrency import Event, call_handler
+from jmsish.aio.concurrency import Event, HandlerRunner
 from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.pool import CachingSession, SessionPool, SharedConnection
 from jmsish.aio.session import Session
@@ -69,6 +69,7 @@ class _Batch:
 class Slot:
     """Handles one message at a time on its own session, and resubscribes after a failure."""
 
+    _runner: HandlerRunner
     _session: CachingSession
     _consumer: MessageConsumer
 
@@ -93,6 +94,11 @@ class Slot:
 
     async def run(self) -> None:
         """Process messages until the worker stops."""
+        self._runner = HandlerRunner(self._handler)
+        with closing(self._runner):
+            await self._consume_with_recovery()
+
+    async def _consume_with_recovery(self) -> None:
         delay = _MIN_RECOVERY_DELAY
         while not self._stopping.is_set():
             try:
@@ -261,7 +267,7 @@ class Slot:
         """Call the handler and add its sends to ``unsent``. Return its reply if that must wait for the commit."""
         context = ListenerContext(message, attempt)
         try:
-            result = await call_handler(self._handler, body, context)
+            result = await self._runner.call(body, context)
         finally:
             context.close()
         reply = None if result is None else create_reply(message, result)

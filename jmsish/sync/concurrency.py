@@ -100,11 +100,20 @@ def check_handler(handler: Handler) -> None:
         raise TypeError(f"handler {handler.name} is async: use a plain function, or jmsish.aio.Worker")
 
 
-def call_handler(handler: Handler, body: object, context: ListenerContext) -> object:
-    result = handler.call(body, context)
-    if result is None or result is COMPLETED:  # the result of context.send() is not a reply
-        return None
-    if inspect.iscoroutine(result):
-        result.close()
-        raise TypeError(f"handler {handler.name} returned a coroutine: use jmsish.aio.Worker")
-    return result
+class HandlerRunner:
+    """Calls a handler for one slot, in the slot's thread."""
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+
+    def call(self, body: object, context: ListenerContext) -> object:
+        result = self._handler.call(body, context)
+        if result is None or result is COMPLETED:  # the result of context.send() is not a reply
+            return None
+        if inspect.iscoroutine(result):
+            result.close()
+            raise TypeError(f"handler {self._handler.name} returned a coroutine: use jmsish.aio.Worker")
+        return result
+
+    def close(self) -> None:
+        """Do nothing: only the asyncio version owns a thread."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
 from jmsish.app.context import ListenerContext, OutgoingMessage
@@ -29,7 +29,7 @@ from jmsish.errors import (
 )
 from jmsish.message import Message
 from jmsish.modes import AcknowledgeMode, DeliveryMode
-from jmsish.sync.concurrency import Event, call_handler
+from jmsish.sync.concurrency import Event, HandlerRunner
 from jmsish.sync.consumer import MessageConsumer
 from jmsish.sync.pool import CachingSession, SessionPool, SharedConnection
 from jmsish.sync.session import Session
@@ -70,6 +70,7 @@ class _Batch:
 class Slot:
     """Handles one message at a time on its own session, and resubscribes after a failure."""
 
+    _runner: HandlerRunner
     _session: CachingSession
     _consumer: MessageConsumer
 
@@ -94,6 +95,11 @@ class Slot:
 
     def run(self) -> None:
         """Process messages until the worker stops."""
+        self._runner = HandlerRunner(self._handler)
+        with closing(self._runner):
+            self._consume_with_recovery()
+
+    def _consume_with_recovery(self) -> None:
         delay = _MIN_RECOVERY_DELAY
         while not self._stopping.is_set():
             try:
@@ -262,7 +268,7 @@ class Slot:
         """Call the handler and add its sends to ``unsent``. Return its reply if that must wait for the commit."""
         context = ListenerContext(message, attempt)
         try:
-            result = call_handler(self._handler, body, context)
+            result = self._runner.call(body, context)
         finally:
             context.close()
         reply = None if result is None else create_reply(message, result)

@@ -115,6 +115,30 @@ def test_sigterm_finishes_current_message(spawn, broker, tmp_path, module):
     assert (take_bodies(broker.url, "out"), take_bodies(broker.url, "in")) == (["a"], ["b"])
 
 
+INTERRUPTED_WORKER = """
+import os, signal, threading, time, jmsish
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
+worker = {}.Worker(os.environ["BROKER_URL"])
+
+@worker.listener("in")
+def handle(message):
+    os.kill(os.getpid(), signal.SIGINT)
+    while worker.health:
+        time.sleep(0.01)
+    os.kill(os.getpid(), signal.SIGINT)
+    threading.Event().wait()
+"""
+
+
+@pytest.mark.parametrize("module", ["jmsish", "jmsish.aio"])
+def test_second_interrupt_does_not_wait_for_handler(spawn, broker, tmp_path, module):
+    (tmp_path / "tasks.py").write_text(INTERRUPTED_WORKER.format(module))
+    with jmsish.JMSTemplate(broker.url) as jms:
+        jms.send("in", "a")
+    assert spawn("jmsish worker tasks").wait(TIMEOUT) == 130
+    assert take_bodies(broker.url, "in") == ["a"]
+
+
 @pytest.mark.parametrize("reference", ["tasks.py", "json", "json:loads"])
 def test_invalid_worker_reference(reference, capsys, monkeypatch):
     monkeypatch.setattr(sys, "path", sys.path.copy())

@@ -330,6 +330,15 @@ def test_span_covers_handler_and_its_sends(app, jms, broker):
     assert send.parent.span_id == handled.context.span_id
 
 
+def test_plain_handlers_reach_full_concurrency(worker, jms):
+    together = threading.Barrier(33)  # asyncio's default executor has at most 32 threads
+    worker.listener("in", concurrency=together.parties, prefetch=0)(lambda message: together.wait(TIMEOUT))
+    for _ in range(together.parties):
+        jms.send("in", "job")
+    run_until(worker, processed=together.parties)
+    assert not worker.health.failures
+
+
 def test_cancelled_run_finishes_async_handler(broker):
     async def scenario():
         worker = jmsish.aio.Worker(broker.url)
