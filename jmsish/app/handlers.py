@@ -4,49 +4,80 @@ from __future__ import annotations
 
 import copy
 import inspect
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from types import SimpleNamespace
-from typing import Any, get_type_hints
+from types import NoneType, SimpleNamespace, UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from jmsish.app.context import ListenerContext, OutgoingMessage, snapshot_message
 from jmsish.errors import MessageFormatError
 from jmsish.message import Message, TextMessage, json_message
 
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    # By default, this would evaluate every annotation, and fail on a name that exists only for type checkers.
+    _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
+else:
+    _signature = inspect.signature
+
 
 class Handler:
-    """An application function, with the conversion that its signature selects."""
+    """An application function, with the conversion that its signature selects.
+
+    Attributes:
+        decode: Converts a message to the function's first argument.
+        call: Calls the function, given that argument and a context.
+    """
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        self._function = function
-        self.name = getattr(function, "__qualname__", type(function).__name__)
+        inner = inspect.unwrap(function.func if isinstance(function, partial) else function)
+        self.name = getattr(inner, "__qualname__", type(inner).__name__)
         candidates = (function, type(function).__call__)
         if any(inspect.isgeneratorfunction(each) or inspect.isasyncgenfunction(each) for each in candidates):
             raise TypeError(f"handler {self.name} is a generator: call context.send() instead of yielding")
         self.is_async = any(map(inspect.iscoroutinefunction, candidates))
-        signature = inspect.signature(function)
+        try:
+            self.call, annotation = _read_signature(function)
+            self.decode = _decoder_for(_resolve(annotation, inner))
+        except TypeError as error:
+            raise TypeError(f"invalid handler {self.name}: {error}") from error.__cause__
+
+
+def _read_signature(function: Callable[..., Any]) -> tuple[Callable[[object, ListenerContext], Any], object]:
+    """Return a callable that takes a body and a context, and the annotation of the body."""
+    declared = _signature(function)
+    signatures = [declared]
+    # A decorator's wrapper may add or remove parameters. With *args, only the wrapped function shows them.
+    with suppress(ValueError):  # a wrapper written in C may have no signature
+        wrapper = _signature(function, follow_wrapped=False)
+        if not any(each.kind is each.VAR_POSITIONAL for each in wrapper.parameters.values()):
+            signatures.append(wrapper)
+    for signature in signatures:
         parameters = list(signature.parameters.values())
         context = next(filter(_is_context, parameters[1:]), None)
-        try:
-            _adapt(signature.bind, parameters, context)(None, ListenerContext())
-        except TypeError:
-            raise TypeError(f"handler {self.name}{signature} must accept (body) or (body, context)") from None
-        self.call = _adapt(function, parameters, context)
-        self.decode = _decoder_for(self._resolve(parameters[0].annotation))
+        with suppress(TypeError):
+            for each in (signature, signatures[-1]):
+                _adapt(each.bind, parameters, context)(None, ListenerContext())
+            # functools.wraps copies annotations by name, and the wrapper may have renamed the parameter.
+            first = declared.parameters.get(parameters[0].name) or next(iter(declared.parameters.values()), None)
+            return _adapt(function, parameters, context), (first or parameters[0]).annotation
+    raise TypeError(f"it must accept (body) or (body, context), not {signatures[-1]}")
 
-    def _resolve(self, annotation: object) -> object:
-        """Evaluate one annotation. The others may use names that exist only for type checkers."""
-        function = inspect.unwrap(self._function.func if isinstance(self._function, partial) else self._function)
-        namespace = getattr(function, "__globals__", None) or getattr(inspect.getmodule(function), "__dict__", {})
-        holder = SimpleNamespace(__annotations__={"body": annotation})
-        try:
-            return get_type_hints(holder, namespace, include_extras=True)["body"]
-        except NameError as error:
-            raise TypeError(
-                f"cannot resolve the annotation {annotation!r} of handler {self.name}: "
-                "define or import the type at module level, above the handler"
-            ) from error
+
+def _resolve(annotation: object, function: object) -> object:
+    """Evaluate one annotation. The function's others may use names that exist only for type checkers."""
+    namespace = getattr(function, "__globals__", None) or getattr(inspect.getmodule(function), "__dict__", {})
+    holder = SimpleNamespace(__annotations__={"body": annotation})
+    try:
+        return get_type_hints(holder, namespace, include_extras=True)["body"]
+    except NameError as error:
+        raise TypeError(
+            f"cannot resolve the annotation {annotation!r}: define or import the type at module level, "
+            "above the handler and outside TYPE_CHECKING"
+        ) from error
 
 
 def _adapt(
@@ -68,43 +99,46 @@ def _is_context(parameter: inspect.Parameter) -> bool:
 
 
 def _decoder_for(target: object) -> Callable[[Message], object]:
+    """Choose the conversion. Text, bytes and messages, or a union of them, need no parsing; the rest is JSON."""
     if target in (inspect.Parameter.empty, Any, object):
         return copy.copy
-    if isinstance(target, type) and Message in target.__mro__:
-        return partial(_as_message, target)
-    if target is str:
-        return _as_text
-    if target is bytes:
-        return _as_bytes
+    members = get_args(target) if get_origin(target) in (Union, UnionType) else (target,)
+    classes = tuple(each for each in members if each is not NoneType)
+    if classes and all(isinstance(each, type) and Message in each.__mro__ for each in classes):
+        return partial(_as_message, classes)
+    if classes and all(each in (str, bytes) for each in classes):
+        return partial(_as_text_or_bytes, members)
     if target == dict[str, Any]:
         target = dict  # needs no pydantic
     # Report a missing pydantic or an unsupported type now, instead of dead-lettering every message.
-    with suppress(MessageFormatError):
+    try:
         TextMessage("").json(target)
+    except MessageFormatError:
+        pass
+    except (TypeError, RuntimeError) as error:
+        raise TypeError(
+            f"cannot decode JSON as {target!r}: annotate the first parameter with Message, str, bytes, dict, "
+            "a dataclass or a pydantic model"
+        ) from error
     return partial(_as_json, target)
 
 
-def _as_message(message_class: type, message: Message) -> Message:
-    if not isinstance(message, message_class):
-        raise MessageFormatError(f"the handler expects a {message_class.__name__}, not a {type(message).__name__}")
+def _as_message(classes: tuple[type, ...], message: Message) -> object:
+    if not isinstance(message, classes):
+        expected = " or ".join(each.__name__ for each in classes)
+        raise MessageFormatError(f"the handler expects a {expected}, not a {type(message).__name__}")
     return copy.copy(message)
 
 
-def _text_or_bytes(message: Message) -> str | bytes:
+def _as_text_or_bytes(classes: tuple[type, ...], message: Message) -> object:
     body = message.body
-    if not isinstance(body, (str, bytes)):
-        raise MessageFormatError(f"the handler expects text or bytes, but the body has type {type(body).__name__}")
-    return body
-
-
-def _as_text(message: Message) -> str:
-    body = _text_or_bytes(message)
-    return body if isinstance(body, str) else body.decode()
-
-
-def _as_bytes(message: Message) -> bytes:
-    body = _text_or_bytes(message)
-    return body.encode() if isinstance(body, str) else body
+    if isinstance(body, classes):
+        return body
+    if isinstance(body, str):
+        return body.encode()
+    if isinstance(body, bytes):
+        return body.decode()
+    raise MessageFormatError(f"the handler expects text or bytes, but the body has type {type(body).__name__}")
 
 
 def _as_json(target: object, message: Message) -> object:

@@ -1,7 +1,9 @@
 import asyncio
 import functools
+import sys
 import threading
 from dataclasses import dataclass
+from typing import Optional  # noqa: F401 (used in a string annotation)
 
 import pydantic
 import pytest
@@ -41,6 +43,10 @@ def run_until(worker, **counts):
     [
         (str, "é".encode(), "é"),
         (bytes, "é", "é".encode()),
+        (str | None, "not JSON", "not JSON"),
+        ("Optional[str]", None, None),
+        (str | bytes, b"\xff", b"\xff"),
+        (Order | None, '{"id": 7}', Order(7)),
         (dict, '{"a": [1]}', {"a": [1]}),
         (dict, {"a": b"1"}, {"a": b"1"}),
         ("Order", '{"id": 7}', Order(7)),
@@ -392,6 +398,81 @@ def test_invalid_listener_settings(destination, options, named):
 def test_invalid_handlers(handler):
     with pytest.raises(TypeError, match="handler"):
         jmsish.Worker("vm://unused").listener("in")(handler)
+
+
+@pytest.mark.parametrize("annotation", [threading.Event, jmsish.ListenerContext, "Undefined"])
+def test_unsupported_annotation_names_the_handler(annotation):
+    def handle(body: annotation):
+        pass
+
+    with pytest.raises(TypeError, match=r"invalid handler \S+handle: cannot"):
+        jmsish.Worker("vm://unused").listener("in")(functools.partial(handle))
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated eagerly")
+def test_other_parameters_may_have_undefined_annotations(worker, jms, broker):
+    @worker.listener("in")
+    def handle(order: Order, context: ListenerContext) -> Undefined:  # noqa: F821
+        context.send("out", str(order.id))
+
+    jms.send("in", json=Order(7))
+    run_until(worker, processed=1)
+    assert take_bodies(broker.url, "out") == ["7"]
+
+
+def test_wrapper_without_signature_is_accepted(worker, jms, broker):
+    @worker.listener("in")
+    @functools.cache
+    def shout(body: str):
+        return body.upper()
+
+    with worker:
+        assert jms.request("in", "a").body == "A"
+
+
+def test_union_of_message_types(worker, jms, broker):
+    @worker.listener("in")
+    def handle(message: jmsish.TextMessage | jmsish.BytesMessage):
+        pass
+
+    for body in ("text", b"bytes", {"map": 1}):
+        jms.send("in", body)
+    run_until(worker, processed=2, dead_lettered=1)
+    assert take_bodies(broker.url, "in.dead") == [{"map": 1}]
+
+
+def test_decorator_can_change_parameters(worker, jms):
+    seen = []
+
+    def inject_database(function):
+        return functools.wraps(function)(lambda order: function("database", order))
+
+    def read_context(function):
+        return functools.wraps(function)(lambda body, context: function(body) or seen.append(context.attempt))
+
+    def pass_through(function):
+        return functools.wraps(function)(lambda *args, **kwargs: function(*args, **kwargs))
+
+    @worker.listener("a")
+    @inject_database
+    def injected(database: str, order: Order):
+        seen.append((database, order))
+
+    @worker.listener("b")
+    @read_context
+    def without_context(order: Order):
+        seen.append(order)
+
+    @worker.listener("c")
+    @pass_through
+    def with_context(order: Order, context):
+        seen.append((order, context.attempt))
+
+    with worker:
+        for number, queue in enumerate("abc", 1):
+            jms.send(queue, json=Order(7))
+            wait_for(lambda number=number: worker.health.processed + worker.health.failures >= number)
+    assert seen == [("database", Order(7)), Order(7), 1, (Order(7), 1)]
 
 
 def test_context_can_be_a_keyword_parameter(worker, jms, broker):
