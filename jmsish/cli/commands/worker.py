@@ -7,10 +7,12 @@ import importlib
 import logging
 import os
 import sys
+import traceback
+from types import ModuleType
 
 import jmsish
-from jmsish.cli.errors import UsageError
-from jmsish.cli.output import log_to_stderr
+from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.output import log_to_stderr, mask_secrets
 from jmsish.cli.parsing import OneLineParser
 
 EPILOG = """\
@@ -45,11 +47,22 @@ def load_worker(reference: str) -> jmsish.Worker | jmsish.aio.Worker:
     name = name or "worker"
     if module_name.endswith(".py") or not all(part.isidentifier() for part in module_name.split(".")):
         raise UsageError(f"invalid module name {module_name!r}: expected a form such as shop.tasks:worker")
-    sys.path.insert(0, os.getcwd())
-    module = importlib.import_module(module_name)
+    module = import_application(module_name)
     if not hasattr(module, name):
         raise UsageError(f"module {module_name!r} has no variable {name!r}: name the worker with MODULE:NAME")
     worker = getattr(module, name)
     if not isinstance(worker, (jmsish.Worker, jmsish.aio.Worker)):
         raise UsageError(f"{module_name}:{name} has type {type(worker).__name__}: expected a jmsish.Worker")
     return worker
+
+
+def import_application(name: str) -> ModuleType:
+    """Import the user's module. An error in its code gets a traceback, because one line would not locate it."""
+    sys.path.insert(0, os.getcwd())
+    try:
+        return importlib.import_module(name)
+    except Exception as error:
+        if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
+            raise
+        print(mask_secrets("".join(traceback.format_exception(error))), end="", file=sys.stderr)
+        raise CommandError(f"cannot import module {name!r}; see the traceback above") from None

@@ -146,6 +146,18 @@ def test_invalid_worker_reference(reference, capsys, monkeypatch):
     assert reference in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("source", ["import missing_dependency", "int('amqp://me:' + 'hunter' + '2@host')", None])
+def test_import_error_is_located(source, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(sys, "path", sys.path.copy())
+    monkeypatch.chdir(tmp_path)
+    if source:
+        (tmp_path / "broken_tasks.py").write_text(source)
+    assert main(["worker", "broken_tasks"]) == 1
+    output = capsys.readouterr().err
+    assert ('broken_tasks.py", line 1' if source else "jmsish: No module named") in output
+    assert "hunter2" not in output
+
+
 def test_code_in_guides(spawn, tmp_path):
     """Run each block that is not an exact copy of an example."""
     examples = {path.read_text() for path in (ROOT / "examples" / "applications").glob("*.py")}
