@@ -14,7 +14,7 @@ from contextvars import copy_context
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread
-from typing import Any, NamedTuple
+from typing import Any
 
 from jmsish.app.context import ListenerContext
 from jmsish.app.handlers import Handler
@@ -79,18 +79,17 @@ class Task:
         await asyncio.wait([self._task], timeout=timeout)
 
 
-class Scope(NamedTuple):
-    """The process and event loop within which a connection can be shared."""
-
-    pid: int
-    loop: asyncio.AbstractEventLoop
-
-    def has_ended(self) -> bool:
-        return self.pid != os.getpid() or self.loop.is_closed()
+Scope = tuple[int, asyncio.AbstractEventLoop]
+"""The process and event loop within which a connection can be shared."""
 
 
 def current_scope() -> Scope:
-    return Scope(os.getpid(), asyncio.get_running_loop())
+    return os.getpid(), asyncio.get_running_loop()
+
+
+def has_ended(scope: Scope) -> bool:
+    pid, loop = scope
+    return pid != os.getpid() or loop.is_closed()
 
 
 def check_handler(handler: Handler) -> None:

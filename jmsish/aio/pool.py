@@ -96,7 +96,7 @@ class SharedConnection:
 
 
 class CachingSession:
-    """A session with a producer for each recently used destination.
+    """A session with a producer for each destination.
 
     Unlike an anonymous producer, these reveal a missing or forbidden destination before anything is sent.
     """
@@ -135,16 +135,16 @@ class SessionPool:
 
     def __init__(self, connection: SharedConnection, size: int, *, transacted: bool = False) -> None:
         self._connection = connection
+        self._timeout = connection.settings.timeout
         self._size = size
         self._transacted = transacted
         self._permits = Semaphore(size)
         self._idle: list[CachingSession | None] = [None] * size  # None: not created yet
 
     async def acquire(self) -> CachingSession:
-        timeout = self._connection.settings.timeout
-        if not await self._permits.acquire(timeout):
+        if not await self._permits.acquire(self._timeout):
             raise OperationTimeoutError(
-                f"no session became free within {timeout:g} s (max_sessions={self._size}); nothing was sent"
+                f"no session became free within {self._timeout:g} s (max_sessions={self._size}); nothing was sent"
             )
         pooled = self._idle.pop()
         if pooled is not None and not pooled.session.is_closed:

@@ -9,7 +9,7 @@ from time import monotonic
 from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Body, Duration, check_integer, to_destination, to_positive_seconds
-from jmsish.aio.concurrency import Scope, current_scope
+from jmsish.aio.concurrency import Scope, current_scope, has_ended
 from jmsish.aio.pool import CachingSession, SessionPool, SharedConnection
 from jmsish.aio.replies import ReplyQueue
 from jmsish.app.context import DeliveryOptions, SendOptions, check_send_options, snapshot_message
@@ -73,7 +73,8 @@ class JMSTemplate:
             OperationTimeoutError: A step timed out. If ``outcome_unknown`` is set, the broker may have the message.
             JMSError: The broker refused the destination or the message, or the template is closed.
         """
-        check_send_options(options)
+        if options:
+            check_send_options(options)
         target, pool = to_destination(destination), self._resources().sessions
         pooled = await pool.acquire()
         try:
@@ -169,7 +170,7 @@ class JMSTemplate:
         if resources is None:
             # No lock here: a forked child could inherit it in the locked state.
             for other in self._by_scope.copy():
-                if other.has_ended():
+                if has_ended(other):
                     self._by_scope.pop(other, None)
             resources = self._by_scope.setdefault(scope, _Resources(self._settings, self._max_sessions))
         return resources

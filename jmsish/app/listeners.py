@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from jmsish._api.arguments import check_integer
 from jmsish.destination import Destination
+from jmsish.errors import JMSError, MessageFormatError
 from jmsish.message import Message
 
 _MAX_REMEMBERED_ROLLBACKS = 1000
@@ -20,7 +21,8 @@ class RetryPolicy:
         self.max_deliveries = check_integer(max_deliveries, "max_deliveries", 1)
         self._backoff = backoff
         self._max_backoff = max(backoff, max_backoff)
-        self._rollbacks: OrderedDict[str, tuple[int, Exception]] = OrderedDict()
+        self.rollbacks: OrderedDict[str, tuple[int, Exception]] = OrderedDict()
+        """The attempts and last error of each rolled-back message, by message ID."""
 
     def delay(self, failures: int) -> float:
         """Return the seconds to wait after a number of failed attempts."""
@@ -28,16 +30,27 @@ class RetryPolicy:
 
     def record_rollback(self, message: Message, attempts: int, error: Exception) -> None:
         if message.jms_message_id is not None:
-            self._rollbacks[message.jms_message_id] = (attempts, error.with_traceback(None))
-            if len(self._rollbacks) > _MAX_REMEMBERED_ROLLBACKS:  # other processes have received these messages
-                self._rollbacks.popitem(last=False)
+            self.rollbacks[message.jms_message_id] = (attempts, error.with_traceback(None))
+            if len(self.rollbacks) > _MAX_REMEMBERED_ROLLBACKS:  # other processes have received these messages
+                self.rollbacks.popitem(last=False)
 
     def history(self, message: Message) -> tuple[int, Exception | None]:
         """Return the number of earlier attempts for a new delivery, and the last error if this process saw it."""
-        attempts = message.delivery_count - 1
-        if self._rollbacks and (rollback := self._rollbacks.pop(message.jms_message_id or "", None)):
+        attempts = max(message.delivery_count - 1, 0)
+        if rollback := self.rollbacks.pop(message.jms_message_id or "", None):
             return max(attempts, rollback[0]), rollback[1]
         return attempts, None
+
+    def check_deliveries(self, message: Message) -> JMSError | None:
+        """Return the reason why a delivery must not reach the handler, or None."""
+        count = message.delivery_count
+        if not count:  # see MessageConsumer.include_unreadable
+            return MessageFormatError("malformed message; the body is its raw AMQP")
+        if count > self.max_deliveries:
+            return JMSError(
+                f"delivered {count - 1} times without a commit; it, or a message before it, may crash the worker"
+            )
+        return None
 
 
 @dataclass(frozen=True)

@@ -84,15 +84,14 @@ class Task:
         self._thread.join(timeout and min(timeout, threading.TIMEOUT_MAX))
 
 
-class Scope(int):
-    """The ID of the process within which a connection can be shared."""
+Scope = int
+"""The ID of the process within which a connection can be shared."""
 
-    def has_ended(self) -> bool:
-        return self != os.getpid()
+current_scope = os.getpid
 
 
-def current_scope() -> Scope:
-    return Scope(os.getpid())
+def has_ended(scope: Scope) -> bool:
+    return scope != os.getpid()
 
 
 def check_handler(handler: Handler) -> None:

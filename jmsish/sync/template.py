@@ -15,7 +15,7 @@ from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, OperationTimeoutError
 from jmsish.message import Message
-from jmsish.sync.concurrency import Scope, current_scope
+from jmsish.sync.concurrency import Scope, current_scope, has_ended
 from jmsish.sync.pool import CachingSession, SessionPool, SharedConnection
 from jmsish.sync.replies import ReplyQueue
 
@@ -74,7 +74,8 @@ class JMSTemplate:
             OperationTimeoutError: A step timed out. If ``outcome_unknown`` is set, the broker may have the message.
             JMSError: The broker refused the destination or the message, or the template is closed.
         """
-        check_send_options(options)
+        if options:
+            check_send_options(options)
         target, pool = to_destination(destination), self._resources().sessions
         pooled = pool.acquire()
         try:
@@ -170,7 +171,7 @@ class JMSTemplate:
         if resources is None:
             # No lock here: a forked child could inherit it in the locked state.
             for other in self._by_scope.copy():
-                if other.has_ended():
+                if has_ended(other):
                     self._by_scope.pop(other, None)
             resources = self._by_scope.setdefault(scope, _Resources(self._settings, self._max_sessions))
         return resources

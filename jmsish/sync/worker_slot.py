@@ -9,7 +9,6 @@ at the broker, and works without transactions.
 from __future__ import annotations
 
 import logging
-from collections import deque
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
@@ -22,7 +21,6 @@ from jmsish.errors import (
     InvalidSelectorError,
     JMSError,
     JMSSecurityError,
-    MessageFormatError,
     OperationTimeoutError,
     TransactionRolledBackError,
     UnsupportedFeatureError,
@@ -83,6 +81,7 @@ class Slot:
         self.transacted = False
         self.processed = self.failures = self.dead_lettered = 0
         self._settings = settings
+        self._retry = settings.retry
         self._handler = handler
         self._connection = connection
         self._stopping = stopping
@@ -217,30 +216,19 @@ class Slot:
         if batch.size > 1:
             self._unbatched = batch.size
         else:
-            self._settings.retry.record_rollback(message, batch.attempts, error)
+            self._retry.record_rollback(message, batch.attempts, error)
 
     def _process(self, message: Message, batch: _Batch) -> None:
         """Return once the message has been handled or dead-lettered, so that it can be committed."""
-        deliveries = message.delivery_count
-        if not deliveries:  # see MessageConsumer.include_unreadable
-            return self._reject(message, batch, MessageFormatError("malformed message; the body is its raw AMQP"))
-        retry = self._settings.retry
-        batch.attempts, error = retry.history(message)
-        if deliveries > retry.max_deliveries:
-            error = error or JMSError(f"delivered {batch.attempts} times without a commit; it may crash the worker")
-            return self._reject(message, batch, error)
-        if error is None and batch.attempts > 1:  # a single redelivery is normal after a restart
-            self._pause(retry.delay(batch.attempts - 1))
-        unsent: deque[OutgoingMessage] = deque()
-        reply = None
-        while True:
-            if error is not None:
-                delay = retry.delay(batch.attempts)
-                if batch.attempts >= retry.max_attempts:
-                    if self._dead_letter(message, batch, error):
-                        return
-                    delay = max(delay, _MIN_RECOVERY_DELAY)
-                self._pause(delay)
+        batch.attempts, error = 0, None
+        if message.delivery_count != 1 or self._retry.rollbacks:
+            batch.attempts, error = self._retry.history(message)
+            if reason := self._retry.check_deliveries(message):
+                return self._reject(message, batch, error or reason)
+            if error is None and batch.attempts > 1:  # a single redelivery is normal after a restart
+                self._pause(self._retry.delay(batch.attempts - 1))
+        unsent = None
+        while error is None or self._wait_for_retry(message, batch, error):
             batch.attempts += 1
             try:
                 body = self._handler.decode(message)
@@ -250,8 +238,8 @@ class Slot:
             try:
                 with self._consumer.processing(message):
                     if not unsent:  # otherwise the handler has succeeded, and only its sends need a retry
-                        reply = self._call_handler(message, body, batch.attempts, unsent)
-                    self._send(unsent, self.transacted)
+                        unsent, reply = self._call_handler(message, body, batch.attempts)
+                    (self._send_transacted if self.transacted else self._send_confirmed)(unsent)
             except _RollbackRequired:
                 raise
             except Exception as failure:
@@ -263,20 +251,28 @@ class Slot:
                 return
 
     def _call_handler(
-        self, message: Message, body: object, attempt: int, unsent: deque[OutgoingMessage]
-    ) -> OutgoingMessage | None:
-        """Call the handler and add its sends to ``unsent``. Return its reply if that must wait for the commit."""
+        self, message: Message, body: object, attempt: int
+    ) -> tuple[list[OutgoingMessage], OutgoingMessage | None]:
+        """Call the handler. Return its sends and, separately, a reply that must wait for the commit."""
         context = ListenerContext(message, attempt)
         try:
             result = self._runner.call(body, context)
         finally:
             context.close()
         reply = None if result is None else create_reply(message, result)
-        unsent += context.sent
         if reply is None or reply.destination.is_temporary:
-            return reply
-        unsent.append(reply)
-        return None
+            return [*context.sent], reply
+        return [*context.sent, reply], None
+
+    def _wait_for_retry(self, message: Message, batch: _Batch, error: Exception) -> bool:
+        """Back off after a failed attempt and return True, or dead-letter the message and return False."""
+        delay = self._retry.delay(batch.attempts)
+        if batch.attempts >= self._retry.max_attempts:
+            if self._dead_letter(message, batch, error):
+                return False
+            delay = max(delay, _MIN_RECOVERY_DELAY)  # the message stays here, so the handler may as well try again
+        self._pause(delay)
+        return True
 
     def _log_failure(self, message: Message, batch: _Batch, error: Exception) -> None:
         self.failures += 1
@@ -302,9 +298,10 @@ class Slot:
         source, target = self._settings.destination, self._settings.dead_letter
         # Near the broker's delivery limit, risk a duplicate dead letter instead of another rollback.
         # The count of a malformed message is unknown (0), so it may be near the limit too.
-        atomic = self.transacted and 0 < message.delivery_count <= self._settings.retry.max_deliveries
+        atomic = self.transacted and 0 < message.delivery_count <= self._retry.max_deliveries
+        send = self._send_transacted if atomic else self._send_confirmed
         try:
-            self._send(deque([create_dead_letter(message, source, target, error, batch.attempts)]), atomic)
+            send([create_dead_letter(message, source, target, error, batch.attempts)])
         except (JMSError, _RollbackRequired) as failure:
             if isinstance(failure, _RollbackRequired) and not failure.was_blocked:
                 raise
@@ -315,36 +312,34 @@ class Slot:
         batch.dead_lettered += 1
         return True
 
-    def _send(self, unsent: deque[OutgoingMessage], transacted: bool) -> None:
-        """Send messages in order. After a failure, ``unsent`` holds those that remain."""
-        if not transacted:
-            while unsent:
-                self._send_confirmed(unsent[0])
-                unsent.popleft()
-            return
+    def _send_transacted(self, messages: list[OutgoingMessage]) -> None:
+        """Add messages to the transaction. Any error except ``_RollbackRequired`` means that none was added."""
         # Attach first: a refused destination then leaves the transaction intact.
-        producers = []
-        for outgoing in unsent:
-            producers.append(self._session.producer(outgoing.destination))
+        sends = []
+        for destination, content, options in messages:
+            sends.append((self._session.producer(destination), content, options))
         try:
-            for producer in producers:
-                _, content, options = unsent.popleft()
+            for producer, content, options in sends:
                 producer.send(content, **options)
         except Exception as error:
             raise _RollbackRequired(error) from error
 
-    def _send_confirmed(self, outgoing: OutgoingMessage) -> None:
-        outgoing.options["delivery_mode"] = DeliveryMode.PERSISTENT  # makes send() wait for the broker
-        pooled = self._direct_session.acquire()
-        try:
-            producer = pooled.producer(outgoing.destination)
-            producer.send(outgoing.content, **outgoing.options)
-        finally:
-            self._direct_session.release(pooled)
+    def _send_confirmed(self, messages: list[OutgoingMessage]) -> None:
+        """Send messages outside a transaction, and remove each from the list once the broker has confirmed it."""
+        while messages:
+            destination, content, options = messages[0]
+            options["delivery_mode"] = DeliveryMode.PERSISTENT  # makes send() wait for the broker
+            pooled = self._direct_session.acquire()
+            try:
+                producer = pooled.producer(destination)
+                producer.send(content, **options)
+            finally:
+                self._direct_session.release(pooled)
+            del messages[0]
 
     def _send_temporary_reply(self, reply: OutgoingMessage) -> None:
         """Reply after the commit, so that a requester that has disconnected cannot fail the transaction."""
         try:
-            self._send_confirmed(reply)
+            self._send_confirmed([reply])
         except (JMSError, ValueError) as error:
             _log.warning("could not reply to %s; the requester may have disconnected: %s", reply.destination, error)
