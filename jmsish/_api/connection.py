@@ -8,11 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Unpack
 
-from jmsish._api.listeners import (
-    EventListener,
-    ExceptionListener,
-    check_listener,
-)
+from jmsish._api.listeners import EventListener, ExceptionListener, check_listener
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish.client.connection import ClientConnection
 from jmsish.errors import IllegalStateError

@@ -6,12 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from jmsish._api.arguments import (
-    check_integer,
-    check_selector,
-    to_destination,
-    to_topic,
-)
+from jmsish._api.arguments import check_integer, check_selector, to_destination, to_topic
 from jmsish._api.session import BaseSession
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.session import ClientSession

@@ -10,19 +10,11 @@ from typing import Any
 
 from typing_extensions import Self
 
-from jmsish._api.arguments import (
-    Duration,
-    compose_message,
-)
+from jmsish._api.arguments import Duration, compose_message
 from jmsish._api.base import FactoryMethods
 from jmsish._api.connection import BaseConnection
 from jmsish._api.consumer import BaseConsumer
-from jmsish._api.listeners import (
-    CompletionListener,
-    EventListener,
-    ExceptionListener,
-    check_listener,
-)
+from jmsish._api.listeners import CompletionListener, EventListener, ExceptionListener, check_listener
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish._api.producer import ProducerSettings
 from jmsish.destination import Destination

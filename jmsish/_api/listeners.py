@@ -10,9 +10,7 @@ from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.events import ConnectionEvent
-from jmsish.message import (
-    Message,
-)
+from jmsish.message import Message
 
 ExceptionListener = Callable[[JMSError], Any]
 EventListener = Callable[[ConnectionEvent], Any]

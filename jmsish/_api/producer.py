@@ -7,18 +7,9 @@ from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
 
-from jmsish._api.arguments import (
-    Body,
-    Duration,
-    check_priority,
-    compose_message,
-    to_destination,
-    to_seconds,
-)
+from jmsish._api.arguments import Body, Duration, check_priority, compose_message, to_destination, to_seconds
 from jmsish._api.base import StrictAttributes
-from jmsish._api.listeners import (
-    CompletionListener,
-)
+from jmsish._api.listeners import CompletionListener
 from jmsish._api.streams import EMPTY_BODY, stream_message
 from jmsish._freeze_context import ACTIVE as FROZEN
 from jmsish._freeze_context import check_send
@@ -28,12 +19,7 @@ from jmsish.client.send_tracker import Completion
 from jmsish.codec.message import MessageTemplate, encode_for_send
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError
-from jmsish.message import (
-    Message,
-    body_to_message,
-    copy_send_headers,
-    is_message,
-)
+from jmsish.message import Message, body_to_message, copy_send_headers, is_message
 from jmsish.modes import DeliveryMode
 
 DEFAULT_PRIORITY = 4  # JMS 3.1, 3.4.10

@@ -11,9 +11,7 @@ from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.session import ClientSession
 from jmsish.engine.native.delivery import Delivery
 from jmsish.errors import IllegalStateError
-from jmsish.message import (
-    Message,
-)
+from jmsish.message import Message
 from jmsish.modes import AcknowledgeMode
 
 if TYPE_CHECKING:  # the threaded API must not import asyncio

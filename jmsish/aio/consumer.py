@@ -6,14 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.arguments import (
-    Duration,
-    to_timeout,
-)
+from jmsish._api.arguments import Duration, to_timeout
 from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
-from jmsish._api.listeners import (
-    check_listener,
-)
+from jmsish._api.listeners import check_listener
 from jmsish.aio.closing import Closeable
 from jmsish.client.consumer import ClientConsumer
 from jmsish.engine.native.delivery import Delivery

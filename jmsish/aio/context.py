@@ -6,10 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.arguments import (
-    Duration,
-    to_destination,
-)
+from jmsish._api.arguments import Duration, to_destination
 from jmsish._api.context import BaseContext, BaseJMSConsumer, BaseJMSProducer, ContextGroup
 from jmsish.aio.closing import Closeable
 from jmsish.aio.consumer import Listener, MessageConsumer, QueueBrowser

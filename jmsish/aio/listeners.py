@@ -9,11 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.listeners import (
-    IMMEDIATE_RETRIES,
-    NO_AUTOMATIC_ROLLBACK,
-    retry_delay,
-)
+from jmsish._api.listeners import IMMEDIATE_RETRIES, NO_AUTOMATIC_ROLLBACK, retry_delay
 from jmsish.aio.exclusive import LISTENER_CALL
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import is_cancelled

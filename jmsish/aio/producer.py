@@ -6,14 +6,8 @@ from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.arguments import (
-    Body,
-    Duration,
-)
-from jmsish._api.listeners import (
-    CompletionListener,
-    check_not_in_completion,
-)
+from jmsish._api.arguments import Body, Duration
+from jmsish._api.listeners import CompletionListener, check_not_in_completion
 from jmsish._api.producer import BaseProducer, Overrides
 from jmsish._api.streams import FrameSplitter, message_size, stream_size
 from jmsish.aio.closing import Closeable

@@ -131,7 +131,8 @@ class JMSTemplate:
     async def transaction(self) -> AsyncIterator[TemplateTransaction]:
         """Return a context manager that commits its sends when the block ends, or rolls back if the block raises.
 
-        Only sends on the yielded object belong to the transaction.
+        Yields:
+            The transaction. Only its own ``send`` is transacted, not the template's.
 
         Raises:
             UnsupportedFeatureError: The broker has no transactions.
@@ -196,7 +197,13 @@ class TemplateTransaction:
     async def send(
         self, destination: Destination | str, body: Body = ..., *, json: object = ..., **options: Unpack[SendOptions]
     ) -> None:
-        """Add a message to the transaction. The arguments are those of ``JMSTemplate.send``.
+        """Add a message to the transaction.
+
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            body: A message or a body, as for ``MessageProducer.send``.
+            json: A JSON value, dataclass or pydantic model to send instead of ``body``.
+            **options: Headers and properties; see :class:`~jmsish.app.SendOptions`.
 
         Raises:
             IllegalStateError: The block has ended.

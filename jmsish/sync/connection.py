@@ -10,17 +10,12 @@ from time import monotonic
 
 from typing_extensions import Unpack
 
-from jmsish._api.arguments import (
-    to_session_mode,
-)
+from jmsish._api.arguments import to_session_mode
 from jmsish._api.connect import check_brokers, create_core, engine_factory, transport_layers
 from jmsish._api.connection import BaseConnection, BaseConnectionFactory
 from jmsish._api.context import ContextGroup
 from jmsish._api.credentials import as_failed_attempt, check_ssl_context, fetch_token, tls_context
-from jmsish._api.listeners import (
-    check_not_in_completion,
-    check_sync_listener,
-)
+from jmsish._api.listeners import check_not_in_completion, check_sync_listener
 from jmsish.client.connection import ClientConnection
 from jmsish.destination import Destination
 from jmsish.drivers.client.threaded import Connect, ThreadedDriver
@@ -65,6 +60,9 @@ class Connection(BaseConnection, Closeable):
         Args:
             transacted: Whether sends and receives take effect only on ``commit``.
             acknowledge_mode: How messages are acknowledged. A transacted session ignores it.
+
+        Returns:
+            A session for use by one thread or task at a time. It closes with the connection.
 
         Raises:
             UnsupportedFeatureError: A transacted session was requested, but the broker has no transactions.

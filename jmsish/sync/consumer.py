@@ -7,14 +7,9 @@ from collections.abc import Callable, Iterator, Sized
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.arguments import (
-    Duration,
-    to_timeout,
-)
+from jmsish._api.arguments import Duration, to_timeout
 from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
-from jmsish._api.listeners import (
-    check_sync_listener,
-)
+from jmsish._api.listeners import check_sync_listener
 from jmsish._api.producer import ProducerSettings
 from jmsish.client.consumer import ClientConsumer
 from jmsish.errors import IllegalStateError

@@ -6,10 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, overload
 
-from jmsish._api.arguments import (
-    Duration,
-    to_destination,
-)
+from jmsish._api.arguments import Duration, to_destination
 from jmsish._api.context import BaseContext, BaseJMSConsumer, BaseJMSProducer, ContextGroup
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import IllegalStateError

@@ -7,14 +7,8 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.arguments import (
-    Body,
-    Duration,
-)
-from jmsish._api.listeners import (
-    CompletionListener,
-    check_not_in_completion,
-)
+from jmsish._api.arguments import Body, Duration
+from jmsish._api.listeners import CompletionListener, check_not_in_completion
 from jmsish._api.producer import BaseProducer, Overrides
 from jmsish._api.streams import FrameSplitter, message_size, read_chunks, stream_size
 from jmsish.client.errors import error_for_outcome

@@ -6,13 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.arguments import (
-    to_destination,
-)
+from jmsish._api.arguments import to_destination
 from jmsish._api.consumer import new_consumer
-from jmsish._api.listeners import (
-    check_not_in_completion,
-)
+from jmsish._api.listeners import check_not_in_completion
 from jmsish._api.session import BaseAcknowledger, BaseSession
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
@@ -91,6 +87,9 @@ class Session(BaseSession, Closeable):
             prefetch: The number of messages that the broker may send ahead. None uses the connection's option.
             priority: The consumer's priority. A queue prefers the highest-priority consumer that has credit.
 
+        Returns:
+            A consumer that receives messages once the connection is started.
+
         Raises:
             InvalidDestinationError: The destination does not exist or cannot be consumed from.
             InvalidSelectorError: The selector is invalid.
@@ -119,6 +118,9 @@ class Session(BaseSession, Closeable):
             no_local: Whether to exclude messages that this connection publishes to the topic.
             prefetch: The number of messages that the broker may send ahead. None uses the connection's option.
 
+        Returns:
+            A consumer of the subscription.
+
         Raises:
             IllegalStateError: The connection has no client ID, or the subscription is shared or already has a consumer.
         """
@@ -138,6 +140,9 @@ class Session(BaseSession, Closeable):
             name: The subscription name.
             selector: A JMS message selector, or None for all messages.
             prefetch: The number of messages that the broker may send ahead. None uses the connection's option.
+
+        Returns:
+            A consumer of the subscription.
 
         Raises:
             IllegalStateError: This connection is using the subscription with another topic or selector.
@@ -159,6 +164,9 @@ class Session(BaseSession, Closeable):
             name: The subscription name.
             selector: A JMS message selector, or None for all messages.
             prefetch: The number of messages that the broker may send ahead. None uses the connection's option.
+
+        Returns:
+            A consumer of the subscription.
 
         Raises:
             IllegalStateError: The name belongs to an unshared durable subscription.
@@ -187,6 +195,9 @@ class Session(BaseSession, Closeable):
             queue: The queue, or its name.
             selector: A JMS message selector, or None for all messages.
 
+        Returns:
+            A browser. Iterate over it to see the messages.
+
         Raises:
             InvalidDestinationError: The destination is a topic.
             InvalidSelectorError: The selector is invalid.
@@ -200,6 +211,9 @@ class Session(BaseSession, Closeable):
         Args:
             destination: A destination, a queue name or ``"topic://NAME"``. None creates an anonymous producer, which
                 takes a destination with each send.
+
+        Returns:
+            A producer with the default settings: persistent, priority 4 and no expiry.
 
         Raises:
             InvalidDestinationError: The destination does not exist.
@@ -283,6 +297,9 @@ class Session(BaseSession, Closeable):
     @contextmanager
     def transaction(self) -> Iterator[Session]:
         """Return a context manager that commits when its block ends, or rolls back if the block raises.
+
+        Yields:
+            This session.
 
         Raises:
             IllegalStateError: The session is not transacted, or is already inside such a block.

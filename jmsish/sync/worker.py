@@ -107,9 +107,12 @@ class Worker:
             durable: Whether the subscription collects messages while no worker is connected.
             shared: Whether several consumers can divide the subscription's messages between them.
 
+        Returns:
+            The decorator. It can also be called directly, as in ``worker.listener("orders")(service.handle)``.
+
         Raises:
             ValueError: An argument is out of range, or conflicts with another.
-            TypeError: The handler's signature is not supported.
+            TypeError: The handler's signature or annotation is not supported.
             ImportError: The handler's annotation requires pydantic, which is not installed.
             InvalidSelectorError: The selector is invalid.
             IllegalStateError: The worker is running.
