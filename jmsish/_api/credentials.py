@@ -16,7 +16,7 @@ from jmsish.drivers.transports.tls import client_context
 from jmsish.errors import ConnectionLostError, JMSSecurityError
 from jmsish.options import ConnectionOptions, ConnectionTarget
 from jmsish.options.connection import TLS_OPTIONS
-from jmsish.profiles.shared_access import AccessKey
+from jmsish.profiles.shared_access import SAS_TOKEN, AccessKey, token_type
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.sasl.oauth import check_token
 
@@ -127,7 +127,7 @@ def fetch_token(target: ConnectionTarget) -> str | None:
         if inspect.iscoroutine(result):
             result.close()
         raise TypeError("the token function is async: use a plain function, or connect with jmsish.aio")
-    return None if result is None else check_token(result)
+    return _check_token(target, result)
 
 
 async def fetch_token_async(target: ConnectionTarget) -> str | None:
@@ -140,7 +140,14 @@ async def fetch_token_async(target: ConnectionTarget) -> str | None:
             raise token_error(target, f"the token function raised {type(error).__name__}") from error
         if result is None:
             raise TypeError("the token must be a str, not NoneType")
-    return None if result is None else check_token(result)
+    return _check_token(target, result)
+
+
+def _check_token(target: ConnectionTarget, token: object) -> str | None:
+    if target.options.cbs and isinstance(token, str) and token_type(token) == SAS_TOKEN:
+        check_token(token.partition(" ")[2])  # unlike an OAuth token, a signature has a space after its prefix
+        return token
+    return None if token is None else check_token(token)
 
 
 def _call_token_function(target: ConnectionTarget) -> Any:

@@ -123,3 +123,12 @@ def test_deep_nesting_is_refused(broker, run_failing, tmp_path, command, name):
     (tmp_path / name).write_text(f"a = {nested}" if name.endswith(".toml") else f'{{"a": {nested}}}')
     status, error = run_failing(*command.replace("URL", broker.url).split(), str(tmp_path / name))
     assert status == 1 and "nested" in error
+
+
+def test_connection_string_with_a_signature(run):
+    with jmsish.EmbeddedBroker(profile="servicebus") as broker:
+        broker.declare_queue("q")
+        endpoint = broker.listen().url.replace("amqp://", "Endpoint=sb://")
+        signature = "SharedAccessSignature sr=q&sig=abc&se=4102444800&skn=a"
+        run("send", f"{endpoint};SharedAccessSignature={signature};UseDevelopmentEmulator=true", "q", "-m", "x")
+        assert bodies(broker, "q") == ["x"]
