@@ -31,7 +31,7 @@ __all__ = ["GCTuner"]
 _log = logging.getLogger("jmsish.broker")
 
 THRESHOLDS: Final = (500, 2, 10)
-"""Thresholds for `gc.set_threshold`. They are low because one object may be a queue block of a hundred messages."""
+"""Thresholds for `gc.set_threshold`. They are low because one counted object can hold a hundred queued messages."""
 
 CHECK_SECONDS: Final = 30.0
 

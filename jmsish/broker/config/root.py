@@ -46,8 +46,8 @@ class BrokerConfig:
         max_connections: Limit on concurrent connections. Further sockets are closed.
         max_queues: Limit on queues, including temporary and subscription queues; 0 for no limit.
         default_vhost: The virtual host used when a client's hostname matches no other.
-        transaction_timeout: Seconds from a transaction's first work until it is rolled back; 0 for no limit.
-        transaction_idle_timeout: Seconds without work until a transaction is rolled back; 0 for no limit.
+        transaction_timeout: Seconds from a transaction's first use until it is rolled back; 0 for no limit.
+        transaction_idle_timeout: Seconds after its last use until a transaction is rolled back; 0 for no limit.
         max_transaction_size: Limit on sends plus acknowledgements in one transaction; 0 for no limit.
         auto_create: Create queues on first use.
         authentication: The ``[authentication]`` section.

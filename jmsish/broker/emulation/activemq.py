@@ -154,7 +154,7 @@ class _RetainingLink(OutgoingLink):
 
 
 class _StoredRetainingLink(StoredOutgoingLink, _RetainingLink):
-    """The same for a broker with a message store."""
+    """A `_RetainingLink` of a broker that has a message store."""
 
 
 class ActiveMQSettlement(Settlement):

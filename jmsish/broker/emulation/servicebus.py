@@ -182,7 +182,7 @@ class _PeekLockLink(OutgoingLink):
 
 
 class _StoredPeekLockLink(StoredOutgoingLink, _PeekLockLink):
-    """The same for a broker with a message store."""
+    """A peek-lock link of a broker that has a message store."""
 
 
 class ServiceBusConnection(EmulatedConnection):

@@ -268,7 +268,7 @@ class TransactionView:
     Attributes:
         id: The transaction id.
         connection: The container id of its connection.
-        age: Seconds since its first work; 0 if it has none.
+        age: Seconds since its first send or acknowledgement; 0 before that.
         posts: The number of messages sent in it.
         retirements: The number of deliveries given an outcome in it.
         rollback_only: Whether it has failed and can no longer commit.

@@ -1,6 +1,6 @@
 """A queue that mirrors its persistent messages in the store.
 
-A stored message occupies a slot like any other, but its entry has an empty payload. The bytes are in a shared ``Body``,
+A stored message is queued like any other, but its `Entry` has an empty payload. The bytes are in a shared ``Body``,
 which the journal can drop from memory, and are copied into the entry only while they are needed.
 
 A *record* is the store's row for one message in one queue. An *operation* is a send or commit that takes effect only
@@ -187,7 +187,7 @@ class StoredQueue(Queue):
             self.journal.message_count += change
 
     def restore(self, record: MessageRecord, body: Body, *, maybe_delivered: bool) -> Entry | None:
-        """Append a message at start-up. If it was rejected, return it acquired."""
+        """Append a message at start-up. Return its entry only if it was rejected and still has to be dead-lettered."""
         group = None if record.group_id is None else (record.group_id, bool(record.closes_group))
         history = StoredHistory(body, record.delivery_count, record.attempts, record.expires or 0.0, group)
         history.queue_id, history.scheduled = self.id, record.state == SCHEDULED

@@ -44,7 +44,7 @@ class Prefix:
 
 
 _SharedParse = tuple[int, Prefix, dict[int, str | None]]
-"""What the messages of one pattern share: the bare message's offset, the prefix and the string fields read so far."""
+"""The bare message's offset, the prefix and the strings read so far, shared by matching messages (`prefix_cache`)."""
 
 _PREFIX_CACHE: dict[bytes, Prefix] = {}
 _PREFIX_CACHE_SIZE = 512
