@@ -437,7 +437,7 @@ class EmbeddedBroker:
         if isinstance(self._core, Broker):
             return self._core
         raise UnsupportedFeatureError(
-            f"the router {self._core.router!r} holds no queues or exchanges: attach a consumer to the address, "
+            f"the router {self._core.router_id!r} holds no queues or exchanges: attach a consumer to the address, "
             "or use a link route to a broker"
         )
 

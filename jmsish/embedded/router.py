@@ -83,7 +83,7 @@ class Router:
     @property
     def id(self) -> str:
         """The router's id."""
-        return self._node.router
+        return self._node.router_id
 
     @property
     def mode(self) -> str:

@@ -223,7 +223,7 @@ class RouterConnection(BaseConnection):
             return f"this listener accepts only routers in the role {role!r}"
         text = validate_neighbour(
             peer_router,
-            router=node.router,
+            router=node.router_id,
             mode=node.mode,
             role=peer_router.role if role is None else role,
             is_initiator=connector is not None,
@@ -235,7 +235,7 @@ class RouterConnection(BaseConnection):
 
     def _describe_loop(self, router: str) -> str:
         return (
-            f"router {router!r} is already reachable from {self.node.router!r}: "
+            f"router {router!r} is already reachable from {self.node.router_id!r}: "
             "the network would contain a loop, or two routers have the same id"
         )
 
@@ -252,7 +252,7 @@ class RouterConnection(BaseConnection):
         if isinstance(self.connector, Connector):
             self.connector.router = peer_router.id
         else:
-            node.routing_table.add_local(join_key(peer_router.role, peer_router.id, node.router))
+            node.routing_table.add_local(join_key(peer_router.role, peer_router.id, node.router_id))
         session = self._new_session()
         self.control_sender = ControlSender(self, session)
         session.context.append(self.control_sender)
@@ -306,7 +306,7 @@ class RouterConnection(BaseConnection):
         self._egress_count += 1
         try:
             link = session.sender(
-                f"{self.node.router}:{self.number}:{self._egress_count}",
+                f"{self.node.router_id}:{self.number}:{self._egress_count}",
                 source=Source(address=address.name),
                 target=Target(address=address.name, capabilities=("topic",) if address.is_multicast else ()),
                 rcv_settle_mode=incoming.rcv_settle_mode,

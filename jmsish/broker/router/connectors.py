@@ -74,7 +74,7 @@ class Connector:
         self.router = ""
         """The id of the router last seen at this URL."""
         self._delay = 0.0
-        self._jitter = Random(f"{node.router} {name}")
+        self._jitter = Random(f"{node.router_id} {name}")
 
     def __repr__(self) -> str:
         return f"<Connector {self.name!r} to {self.redacted_url} {STATES[self.state]}>"
@@ -118,7 +118,7 @@ class Connector:
         if self._advance(OPENED):
             self._delay, self.error = 0.0, ""
             self.node.link_routes.advertise(self)
-            _log.info("the router %r is connected to %s", self.node.router, self.redacted_url)
+            _log.info("the router %r is connected to %s", self.node.router_id, self.redacted_url)
 
     def lost(self, reason: str) -> None:
         """Schedule a reconnection after either side ended the connection."""
@@ -132,7 +132,7 @@ class Connector:
     def _retry(self, reason: str, min_delay: float) -> None:
         previous, self.error = self.error, reason  # Set before logging, so that a log handler sees it.
         if reason != previous:
-            _log.warning("the router %r is not connected to %s: %s", self.node.router, self.redacted_url, reason)
+            _log.warning("the router %r is not connected to %s: %s", self.node.router_id, self.redacted_url, reason)
         self._delay = min(max(self._delay * 2, min_delay), MAX_DELAY)
         self.node.call_at(self.node.now() + self._delay * self._jitter.uniform(0.7, 1), self)
 

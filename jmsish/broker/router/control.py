@@ -106,7 +106,7 @@ class ControlSender:
     def __init__(self, connection: RouterLinkHost, session: EngineSession) -> None:
         self.connection = connection
         self._number = 0
-        router = connection.node.router
+        router = connection.node.router_id
         self.link = session.sender(f"router:{router}", source=Source(address=CONTROL), target=Target(address=CONTROL))
         self.link.context = self
         connection.schedule_output()

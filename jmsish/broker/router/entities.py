@@ -30,11 +30,11 @@ class RouterEntity(EntityType["RouterNode"]):
 
     def read(self, broker: RouterNode, name: str) -> dict[str, Any]:
         """Describe a router. The name ``self`` means the local one."""
-        router_id = broker.router if name == "self" else name
+        router_id = broker.router_id if name == "self" else name
         for each in self.entities(broker):
             if each[1] == router_id:
                 return self.describe(each)
-        raise ManagementError(NOT_FOUND, f"the router {name!r} is not known to {broker.router!r}")
+        raise ManagementError(NOT_FOUND, f"the router {name!r} is not known to {broker.router_id!r}")
 
     def entities(self, broker: RouterNode) -> Iterable[tuple[RouterNode, str, int]]:
         routers = broker.routing_table.keys(ROUTER).items()
@@ -42,7 +42,7 @@ class RouterEntity(EntityType["RouterNode"]):
 
     def describe(self, entity: tuple[RouterNode, str, int]) -> dict[str, Any]:
         node, router, hops = entity
-        if router != node.router:
+        if router != node.router_id:
             return {**self.identify(router), "hops": hops}
         connections = node.opened_connections()
         return {

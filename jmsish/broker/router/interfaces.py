@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 class RouterContext(TimerService, Protocol):
     """Address lookup, dispatch scheduling and timers."""
 
-    router: str
+    router_id: str
     routing_table: RoutingTable[RouterLinkHost]
 
     def address(self, name: str) -> Address: ...

@@ -84,7 +84,7 @@ class LinkRoutes:
             node.routing_table.add_local(f"{PREFIX}{route.prefix}{SEPARATOR}{self._broker_id(route.connector)}")
             if route.connector not in configured:
                 text = "router %r has no connector %r yet; the link route %r requires it"
-                _log.warning(text, node.router, route.connector, route.prefix)
+                _log.warning(text, node.router_id, route.connector, route.prefix)
 
     # --- routes
 
@@ -102,7 +102,7 @@ class LinkRoutes:
         return any(route.connector == connector for route in self._node.config.link_routes)
 
     def _broker_id(self, connector: str) -> str:
-        return f"{self._node.router}/{connector}"
+        return f"{self._node.router_id}/{connector}"
 
     def is_reachable(self, broker_id: str | None) -> bool:
         """Return whether the broker is reachable."""
@@ -155,7 +155,7 @@ class LinkRoutes:
             broker_id, origin, name, container = _parse_route(requested)
             self._check_requested(connection, broker_id, origin, address)
         else:
-            origin, name, container = f"{self._node.router}/{connection.number}", link.name, connection.container_id
+            origin, name, container = f"{self._node.router_id}/{connection.number}", link.name, connection.container_id
             if broker_id is None:
                 broker_id = (
                     self.default_broker(connection, link, strict=True) if address is None else self.broker_for(address)
@@ -220,7 +220,7 @@ class LinkRoutes:
         node = self._node
         router, _, name = broker_id.partition("/")
         path = RelayPath(self.forget, connection, broker_id, origin, container)
-        if router == node.router:
+        if router == node.router_id:
             connector = node.connectors.get(name)
             if connector is None or connector.role != NORMAL or not connector.is_up:
                 raise Rejection(NOT_FOUND, f"the broker of the link route to {name!r} is not connected")
@@ -228,7 +228,7 @@ class LinkRoutes:
         else:
             routes = sorted(node.routing_table.routes(CONNECTOR + broker_id), key=lambda each: each[0])
             if not routes:
-                raise Rejection(NOT_FOUND, f"the link route to {broker_id!r} cannot be reached from {node.router!r}")
+                raise Rejection(NOT_FOUND, f"the link route to {broker_id!r} cannot be reached from {node.router_id!r}")
             path.connection = routes[0][1]
         self._paths[connection, origin, broker_id] = path
         return path

@@ -82,13 +82,13 @@ class RouterNode:
     ) -> None:
         self.name = name
         self.config = config
-        self.router = config.router.id
+        self.router_id = config.router.id
         self.mode = config.router.mode
         self.now = clock
         self._backend = load_backend(engine)
         if config.queues or config.exchanges or config.bindings:
             _log.warning("router %r ignores the configured queues, exchanges and bindings: it stores no messages", name)
-        self.routing_table: RoutingTable[RouterLinkHost] = RoutingTable(self.router)
+        self.routing_table: RoutingTable[RouterLinkHost] = RoutingTable(self.router_id)
         self.denials = Denials()
         self.log_limiter = LogRateLimiter()
         self.dials: list[Dial] = []
@@ -129,7 +129,9 @@ class RouterNode:
         sasl = self.authentication.create_sasl_server(
             trusted=trusted, identity=identity, certificate=certificate, exposed=exposed
         )
-        engine = self._engine(server=True, container_id=self.router, properties=product_properties(VERSION), sasl=sasl)
+        engine = self._engine(
+            server=True, container_id=self.router_id, properties=product_properties(VERSION), sasl=sasl
+        )
         listener_role = role or (None if trusted else NORMAL)
         connection = RouterConnection(
             self, engine, next(self._numbers), identity=identity, peer=peer, listener_role=listener_role
@@ -151,7 +153,7 @@ class RouterNode:
         capability = CAPABILITIES.get(connector.role)
         engine = self._engine(
             server=False,
-            container_id=container_id or self.router,
+            container_id=container_id or self.router_id,
             hostname=url.hostname,
             offered_capabilities=() if capability is None else (capability,),
             sasl=SaslClient(
@@ -180,7 +182,7 @@ class RouterNode:
             opening_timeout=limits.opening_timeout or None,
             limits=self._engine_limits,
             backend=self._backend,
-            properties={**properties, **identity_properties(self.router, self.mode)},
+            properties={**properties, **identity_properties(self.router_id, self.mode)},
             incoming_window=INCOMING_WINDOW,
             **options,
         )
@@ -317,7 +319,7 @@ class RouterNode:
 
     def new_dynamic_name(self) -> str:
         """Generate a unique name for a dynamic address."""
-        return f"temp.{self.router}.{token_hex(12)}"
+        return f"temp.{self.router_id}.{token_hex(12)}"
 
     def remove_if_unused(self, address: Address) -> None:
         """Remove the address if it has no senders or receivers."""
@@ -362,7 +364,7 @@ class RouterNode:
             return
         more = f" ({times} times; further occurrences are logged less often)" if times >= ALWAYS_LOGGED else ""
         peer = connection.peer or "its peer"
-        _log.warning("router %r is closing the connection with %s: %s%s", self.router, peer, text, more)
+        _log.warning("router %r is closing the connection with %s: %s%s", self.router_id, peer, text, more)
 
     def log_rejected_link(self, connection: RouterLinkHost, address: str, error: AmqpError | None) -> None:
         """Log that a neighbour rejected or ended a link to an address that it advertised."""
@@ -370,7 +372,7 @@ class RouterNode:
         reason = "it ended the link" if error is None else error
         # A plain detach can follow a size violation that was already reported.
         level = logging.INFO if error is None else logging.WARNING
-        _log.log(level, text, connection, self.router, shortened(address), shortened(str(reason)))
+        _log.log(level, text, connection, self.router_id, shortened(address), shortened(str(reason)))
 
     def forget(self, connection: RouterConnection) -> None:
         """Remove an ended connection and the routes learned from it."""
@@ -381,7 +383,7 @@ class RouterNode:
             del self.neighbours[connection]
             if connection.neighbour is not None and connection.connector is None:
                 self.routing_table.remove_local(
-                    join_key(connection.neighbour_role, connection.neighbour.id, self.router)
+                    join_key(connection.neighbour_role, connection.neighbour.id, self.router_id)
                 )
             self.routes_changed(self.routing_table.remove_neighbour(connection), connection_lost=True)
 

@@ -56,7 +56,7 @@ def test_simultaneous_connections_form_no_loop() -> None:
 def test_duplicate_router_id_is_refused() -> None:
     network = Network("INT.A-INT.B")
     twin = network.router("INT.C")
-    twin.router = "INT.A"
+    twin.router_id = "INT.A"
     twin.routing_table = type(twin.routing_table)("INT.A")
     network.join("INT.C", "INT.B")
     network.run()
@@ -192,7 +192,7 @@ def test_repeated_rejections_are_rate_limited_in_log(caplog: pytest.LogCaptureFi
     network.router("INT.A")
     network.router("INT.B")
     network.nodes["INT.B"].add_connector("wrong", "vm://INT.A", "inter-router")
-    network.nodes["INT.A"].router = "INT.B"  # duplicate ID
+    network.nodes["INT.A"].router_id = "INT.B"  # duplicate ID
     for _ in range(30):
         network.run()
         network.advance(2.0)
