@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from queue import SimpleQueue
 from time import monotonic
 from typing import Final, TypeVar
 
@@ -51,10 +52,10 @@ class StoreDriver(BrokerDriver):
         assert broker.journal is not None
         self._journal = broker.journal
         self._store = store
-        self._has_work = threading.Event()
+        self._wakeups: SimpleQueue[None] = SimpleQueue()  # cheaper per send than an Event
         self._closing = threading.Event()
         self._failure_logged_at: float | None = None
-        self._journal.on_work = self._has_work.set
+        self._journal.on_work = partial(self._wakeups.put, None)
         self._store_thread = threading.Thread(target=self._run_store, name=f"jmsish-store-{broker.name}", daemon=True)
         self._store_thread.start()
 
@@ -118,7 +119,7 @@ class StoreDriver(BrokerDriver):
             self._sync_then(close)
         super().stop(send_close=send_close)
         super().call(self._closing.set)
-        self._has_work.set()
+        self._wakeups.put(None)
         self._store_thread.join()
 
     def disown(self) -> None:
@@ -129,7 +130,6 @@ class StoreDriver(BrokerDriver):
         try:
             super().call(lambda: None)  # starts the timers of recovered messages
             while True:
-                self._has_work.clear()
                 closing = self._closing.is_set()
                 with self._lock:  # call() would add a dispatch round to the latency of every send
                     batch = self._journal.take_batch()
@@ -137,7 +137,7 @@ class StoreDriver(BrokerDriver):
                 if batch is None:
                     if closing:
                         return
-                    self._has_work.wait()
+                    self._wakeups.get()
                 elif not self._execute(batch):
                     if closing:
                         _log.error("the last changes could not be stored; acknowledged messages may be redelivered")

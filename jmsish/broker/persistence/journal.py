@@ -81,7 +81,7 @@ class Journal:
 
     def __init__(self, memory: MemoryBudget, describe: Callable[[DefinitionKey], Any]) -> None:
         self.on_work: Callable[[], None] = lambda: None
-        """Wakes the driver, which then takes batches until there are none."""
+        """Wakes the driver, which then takes batches until there are none. It is not called again until then."""
         self.operation: Operation | None = None
         """The operation being assembled. While it is set, queues hold new messages back."""
         self.version = 0

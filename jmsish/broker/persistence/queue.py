@@ -234,6 +234,7 @@ class StoredQueue(Queue):
         operation.completions.append(partial(self._publish, send))
 
     def _place(self, send: _PendingSend) -> None:
+        """Give a pending send its record and its space, in this queue or the one that it is redirected to."""
         scheduled = bool(send.arrival.due)
         destination = self if scheduled or self.peer is None else self.peer
         assert isinstance(destination, StoredQueue)
@@ -252,6 +253,7 @@ class StoredQueue(Queue):
             self.journal.operation = None
 
     def _reserve(self, arrival: Arrival, change: int) -> None:
+        """Count a pending send toward the queue's limits (``change`` is 1), or stop counting it (-1)."""
         size = self.size
         self.depth += change
         self.size += change * len(arrival.payload)
@@ -264,6 +266,7 @@ class StoredQueue(Queue):
         return super()._overflows(depth - self._reserved_count, size - self._reserved_size)
 
     def _publish(self, send: _PendingSend, error: str | None) -> None:
+        """Enqueue a pending send now that it is synced, or drop it if the write failed or the queue was deleted."""
         del self._pending_sends[send]
         arrival, destination = send.arrival, send.destination
         destination._reserve(arrival, -1)
