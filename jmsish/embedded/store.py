@@ -54,7 +54,8 @@ class StoreDriver(BrokerDriver):
         self._store = store
         self._wakeups: SimpleQueue[None] = SimpleQueue()  # cheaper per send than an Event
         self._closing = threading.Event()
-        self._failure_logged_at: float | None = None
+        self._quiet_until = 0.0
+        self._failure_logged = False
         self._journal.on_work = partial(self._wakeups.put, None)
         self._store_thread = threading.Thread(target=self._run_store, name=f"jmsish-store-{broker.name}", daemon=True)
         self._store_thread.start()
@@ -156,8 +157,8 @@ class StoreDriver(BrokerDriver):
             failure = str(error) if isinstance(error, StoreError) else f"cannot write to the broker's store: {error!r}"
             self._log_failure(failure)
         else:
-            if batch.changes.has_sends and self._failure_logged_at is not None:
-                self._failure_logged_at = None
+            if batch.changes.has_sends and self._failure_logged:
+                self._failure_logged = False
                 _log.info("the store %r accepts messages again", str(self._store.directory))
         try:
             bodies = self._store.read(batch.body_ids) if batch.body_ids else {}
@@ -167,6 +168,7 @@ class StoreDriver(BrokerDriver):
         return bodies is not None and (failure is None or batch.changes.has_sends)
 
     def _log_failure(self, reason: str) -> None:
-        if self._failure_logged_at is None or monotonic() - self._failure_logged_at > _LOG_INTERVAL_SECONDS:
-            self._failure_logged_at = monotonic()
+        """Log at most one failure per interval. On a nearly full disk, writes fail and succeed in turn."""
+        if monotonic() >= self._quiet_until:
+            self._quiet_until, self._failure_logged = monotonic() + _LOG_INTERVAL_SECONDS, True
             _log.error("%s (directory %r)", reason, str(self._store.directory))

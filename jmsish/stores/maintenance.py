@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sqlite3
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -12,7 +13,15 @@ from pathlib import Path
 from typing import Final
 
 from jmsish.broker.store import StoreError
-from jmsish.stores.sqlite import check_log, connect, create_database, read_bodies, translate_errors
+from jmsish.stores.sqlite import (
+    LOG_NAME,
+    check_log,
+    connect,
+    create_database,
+    is_corruption,
+    read_bodies,
+    translate_errors,
+)
 
 Progress = Callable[[str, int, int], None]
 """Called often with the current activity, the work done and the total (0 if unknown)."""
@@ -32,10 +41,13 @@ class CheckReport:
 
 @contextmanager
 def snapshot(directory: Path, action: str, *, verify_log: bool = True) -> Iterator[sqlite3.Connection]:
+    """Yield a read-only connection that sees the store as it is now. ``action`` is the verb for error messages."""
     with translate_errors(action, directory):
         if verify_log:
             check_log(directory)
-        with closing(connect(directory, "mode=ro")) as database:
+        # Even a reader creates the log, unless it declares the file immutable. That is safe where no broker can start.
+        immutable = not (os.access(directory, os.W_OK) or (directory / LOG_NAME).exists())
+        with closing(connect(directory, "immutable=1" if immutable else "mode=ro")) as database:
             database.execute("BEGIN")
             database.execute("SELECT count(*) FROM definitions").fetchall()  # the first read fixes the snapshot
             yield database
@@ -67,7 +79,12 @@ def check(directory: Path, progress: Progress) -> CheckReport:
                     report.problems.append(f"message {body_id} in the queue {names[queue_id]!r} is damaged")
             progress("checking messages", done, total)
         progress("checking the database structure", 0, 0)
-        report.problems += [line for (line,) in database.execute("PRAGMA integrity_check") if line != "ok"]
+        try:
+            report.problems += [line for (line,) in database.execute("PRAGMA integrity_check") if line != "ok"]
+        except sqlite3.DatabaseError as error:
+            if not is_corruption(error):
+                raise
+            report.problems.append(str(error))  # keep the list of damaged messages
     return report
 
 

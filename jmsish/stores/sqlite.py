@@ -18,6 +18,7 @@ from jmsish.broker.store import Changes, MessageRecord, StoredState, StoreError
 from jmsish.stores.wal import find_damage
 
 FILE_NAME: Final = "store.db"
+LOG_NAME: Final = f"{FILE_NAME}-wal"
 FORMAT_VERSION: Final = 1
 APPLICATION_ID: Final = int.from_bytes(b"JMSH", "big")
 
@@ -25,6 +26,7 @@ RESERVE_BYTES: Final = 32 << 20
 """Disk space that sends may not use, so that acknowledgements can still be recorded. At most a quarter of the disk."""
 
 _MAX_IDLE_LOG_BYTES: Final = 16 << 20
+_LOG_INDEX_BYTES: Final = 32 << 10
 _MAX_VARIABLES: Final = 999
 """Parameters per statement that every SQLite version accepts."""
 _MAX_STATEMENT_BYTES: Final = 1 << 19
@@ -186,6 +188,8 @@ class SqliteStore:
                 raise
         except (sqlite3.Error, OSError) as error:
             reason = error.strerror if isinstance(error, OSError) else error
+            if is_corruption(error):
+                reason = f"it is corrupt ({error}); run `jmsish store check` and restore it from a backup"
             raise StoreError(f"cannot write to the broker's store: {reason}") from error
 
     def _apply(self, changes: Changes) -> None:
@@ -226,6 +230,7 @@ class SqliteStore:
                 self._database.execute(statement).fetchall()
 
     def _check_space(self, size: int) -> None:
+        """Refuse ``size`` bytes of new bodies if they would eat into the reserve. Free pages count as space."""
         disk = shutil.disk_usage(self.directory)
         reserve = min(RESERVE_BYTES, disk.total // 4)
         shortfall = 2 * size + reserve - disk.free  # a body is written to the log and then to the database
@@ -268,7 +273,7 @@ def check_log(directory: Path) -> bool:
 
     SQLite itself would silently drop every transaction after the damage.
     """
-    path = directory / f"{FILE_NAME}-wal"
+    path = directory / LOG_NAME
     try:
         offset = find_damage(path)
         # A running broker may have been writing that frame, so look twice.
@@ -289,7 +294,7 @@ def read_bodies(database: sqlite3.Connection, body_ids: Sequence[int]) -> dict[i
             rows = database.execute(query, chunk)
             bodies.update((body_id, data) for body_id, checksum, data in rows if data and crc32(data) == checksum)
         except sqlite3.DatabaseError as error:
-            if not _is_corruption(error):
+            if not is_corruption(error):
                 raise
             for body_id in chunk if len(chunk) > 1 else ():  # salvage those on intact pages
                 bodies.update(read_bodies(database, [body_id]))
@@ -356,7 +361,7 @@ def damaged(directory: Path, detail: object) -> StoreError:
     )
 
 
-def _is_corruption(error: Exception) -> bool:
+def is_corruption(error: Exception) -> bool:
     """Return whether an error means that the database file is damaged.
 
     ``sqlite3`` raises ``DatabaseError`` itself, not a subclass, for SQLITE_CORRUPT and SQLITE_NOTADB.
@@ -369,6 +374,16 @@ def translate_errors(action: str, directory: Path) -> Iterator[None]:
     try:
         yield
     except (sqlite3.Error, OSError, json.JSONDecodeError, UnicodeDecodeError) as error:
-        if _is_corruption(error):
+        if is_corruption(error):
             raise damaged(directory, error) from error
-        raise StoreError(f"cannot {action} the store {str(directory)!r}: {error}") from error
+        hint = "; its disk is full" if _is_disk_full(directory) else ""
+        raise StoreError(f"cannot {action} the store {str(directory)!r}: {error}{hint}") from error
+
+
+def _is_disk_full(directory: Path) -> bool:
+    """Return whether SQLite has no room for its index of the log, which it reports only as "disk I/O error"."""
+    try:
+        disk = shutil.disk_usage(directory)
+    except OSError:
+        return False
+    return disk.free < _LOG_INDEX_BYTES < disk.total

@@ -183,6 +183,26 @@ def test_full_disk_rejects_with_the_reason_and_recovers(directory, full_disk, mo
         assert bodies(broker) == ["b", large] and "disk is full" in caplog.text
 
 
+def test_disk_that_fills_repeatedly_is_logged_once(directory, monkeypatch, caplog):
+    with EmbeddedBroker(store=directory) as broker:
+        for _ in range(3):
+            with low_disk_space(broker, monkeypatch), pytest.raises(jmsish.SendRejectedError):
+                send(broker.url, "rejected")
+            send(broker.url, "accepted")
+    assert caplog.text.count("disk is full") == 1
+
+
+def test_start_on_a_full_disk_gives_the_reason(directory, monkeypatch):
+    def fail(*arguments, **options):
+        raise sqlite3.OperationalError("disk I/O error")  # as on a tmpfs without a free block
+
+    usage = shutil.disk_usage(directory)._replace(free=0)
+    monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
+    monkeypatch.setattr(sqlite3, "connect", fail)
+    with pytest.raises(StoreError, match="disk I/O error; its disk is full"):
+        EmbeddedBroker(store=directory)
+
+
 def test_second_broker_is_refused(directory):
     with EmbeddedBroker(store=directory) as broker:
         with pytest.raises(StoreError, match="in use"):
@@ -317,6 +337,26 @@ def test_check_names_a_damaged_message(directory, capsys):
     execute(directory, "UPDATE bodies SET data = zeroblob(length(data)) WHERE id = 2")
     assert main(["store", "check", str(directory)]) == 1
     assert "message 2 in the queue 'orders'" in capsys.readouterr().err
+
+
+def test_damaged_page_of_bodies_is_reported_by_check_and_by_writes(directory, capsys):
+    with EmbeddedBroker(store=directory) as broker:
+        send(broker.url, *[f"<{number}>" * 250 for number in range(60)], transacted=True)
+    overwrite_page(directory, (directory / "store.db").read_bytes().rindex(b"<30>") // 4096)
+    assert main(["store", "check", str(directory)]) == 1
+    assert "message 33 in the queue 'orders'" in capsys.readouterr().err
+    with EmbeddedBroker(store=directory) as broker, pytest.raises(StoreError, match="corrupt.*jmsish store check"):
+        broker.queue("orders").purge()
+
+
+def test_check_and_backup_need_no_write_access(directory, tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "access", lambda path, mode: False)  # root ignores file modes
+    before = files(directory)
+    assert main(["store", "check", str(directory)]) == 0
+    assert main(["store", "backup", str(directory), str(tmp_path / "copy")]) == 0
+    assert files(directory) == before
+    with EmbeddedBroker(store=tmp_path / "copy") as broker:
+        assert bodies(broker) == ["a", "b"]
 
 
 @pytest.mark.parametrize("arguments", [[], ["--store", "unused"]])
