@@ -23,7 +23,7 @@ from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import FOOTER, section_at
 from jmsish.codec.states import ACCEPTED
-from jmsish.engine.native.transfers import IncomingStream
+from jmsish.engine.native.incoming_stream import IncomingStream
 from jmsish.errors import IllegalStateError, JMSError, MessageFormatError
 from jmsish.message.fields import CONTENT_TYPE, DATA, MESSAGE_TYPE, OCTET_STREAM
 

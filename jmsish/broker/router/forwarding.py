@@ -27,7 +27,8 @@ from jmsish.codec.states import (
     Rejected,
     Released,
 )
-from jmsish.engine.native.transfers import STREAM_FRAME, IncomingStream, OutgoingStream
+from jmsish.engine.native.incoming_stream import STREAM_FRAME, IncomingStream
+from jmsish.engine.native.transfers import OutgoingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.egress import Egress

@@ -29,7 +29,7 @@ from jmsish.codec.conditions import (
 from jmsish.codec.message import TO
 from jmsish.codec.message.sections import SectionValidator
 from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
-from jmsish.engine.native.transfers import IncomingStream
+from jmsish.engine.native.incoming_stream import IncomingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.address import Address

@@ -32,7 +32,7 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.engine import events
-from jmsish.engine.native.transfers import SHARED_WINDOWS
+from jmsish.engine.native.window_sharing import SHARED_WINDOWS
 from jmsish.types import Symbol, UInt
 
 if TYPE_CHECKING:

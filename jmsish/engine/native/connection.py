@@ -68,9 +68,10 @@ from jmsish.engine.native.dispositions import PendingDisposition, merge_frames
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.native.handshake import Handshake
 from jmsish.engine.native.heartbeat import Heartbeat
+from jmsish.engine.native.incoming_stream import UNREAD_LIMIT
 from jmsish.engine.native.link import FAST_LAYOUT_SIZE, Link, LinkError
 from jmsish.engine.native.session import FRAME_HANDLERS, INCOMING_WINDOW, EngineSession
-from jmsish.engine.native.transfers import SHARED_WINDOWS, UNREAD_LIMIT, WindowShare
+from jmsish.engine.native.window_sharing import SHARED_WINDOWS, WindowShare
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
 
 __all__ = ["Engine"]
@@ -87,8 +88,6 @@ _TRANSFER_DESCRIPTOR = b"\x00\x53\x14"
 _DISPOSITION_DESCRIPTOR = b"\x00\x53\x15"
 _unpack_fast = Struct(">I13sIH4sH").unpack_from
 _unpack_header = HEADER.unpack_from
-
-
 _unpack_uint = Struct(">I").unpack_from
 
 _Tail = tuple[int, bool, "DeliveryState | None"]

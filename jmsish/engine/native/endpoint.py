@@ -17,7 +17,8 @@ STATE_NAMES = (
 
 LOCAL_OPEN, REMOTE_OPEN, LOCAL_CLOSE, REMOTE_CLOSE = range(4)
 
-TABLE: tuple[tuple[int | None, int | None, int | None, int | None], ...] = (
+# The next state for each state (row) and step (column), or None if the step is invalid.
+TRANSITIONS: tuple[tuple[int | None, int | None, int | None, int | None], ...] = (
     # local_open  remote_open  local_close  remote_close
     (OPEN_SENT, OPEN_RCVD, None, None),  # UNMAPPED
     (None, OPENED, OPEN_CLOSED, None),  # OPEN_SENT
@@ -46,11 +47,11 @@ class Endpoint:
 
     def allows(self, step: int) -> bool:
         """Return whether ``step`` is valid in the current state."""
-        return TABLE[self.state][step] is not None
+        return TRANSITIONS[self.state][step] is not None
 
     def advance(self, step: int) -> None:
         """Apply ``step``, or raise EngineStateError if it is not valid."""
-        after = TABLE[self.state][step]
+        after = TRANSITIONS[self.state][step]
         if after is None:
             verb = ("open", "accept a remote open", "close", "accept a remote close")[step]
             raise EngineStateError(f"cannot {verb} in the state {STATE_NAMES[self.state]}")

@@ -148,6 +148,7 @@ class Link(Endpoint):
         self.held: deque[OutgoingTransfer] = deque()
         self.unsent: list[Delivery] = []
         self.awaiting_drain = False
+        # Sender's fast path: the largest frame (-1 disables it), the constant bytes, and their variant for one state.
         self.fast_size = -1
         self.fast_key = b""
         self.fast_state: DeliveryState | None = None
@@ -157,10 +158,12 @@ class Link(Endpoint):
         self.current: Delivery | None = None
         # The highest limit ever granted. The sender may have used credit before it was revoked.
         self.granted = 0
+        # After a local detach, incoming transfers are dropped and their bytes counted.
         self.discarding = False
         self.discarded = 0
         # Receiver: report PARTIAL when an incomplete delivery exceeds this many bytes; 0 disables it.
         self.stream_threshold = 0
+        # Receiver: the largest frame on the fast path, and the largest payload on the simple path (-1 disables it).
         self.fast_limit = 0
         self.payload_limit = -1
         # From the peer's latest flow.

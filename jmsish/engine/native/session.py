@@ -64,7 +64,8 @@ from jmsish.engine.native.dispositions import PendingDisposition, find_range
 from jmsish.engine.native.endpoint import ENDED as ENDED_STATE
 from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.native.link import Link, LinkError
-from jmsish.engine.native.transfers import OutgoingTransfer, WindowShare
+from jmsish.engine.native.transfers import OutgoingTransfer
+from jmsish.engine.native.window_sharing import WindowShare
 
 if TYPE_CHECKING:
     from jmsish.engine.native.connection import Engine
@@ -73,10 +74,10 @@ __all__ = ["FRAME_HANDLERS", "HANDLE_MAX", "INCOMING_WINDOW", "EngineSession"]
 
 _MASK = 0xFFFFFFFF
 
-# The budget for disposition lookups that settle nothing. A thousand take about 50 microseconds.
+# A peer could stall us with disposition ranges that cover many ids but settle nothing. It is allowed this many such
+# lookups per frame (about 50 microseconds), plus this many per delivery over the life of the session.
 FREE_LOOKUPS_PER_FRAME = 1000
 FREE_LOOKUPS_PER_DELIVERY = 4
-
 
 INCOMING_WINDOW = 2048
 """Default number of transfer frames that the peer may send before it needs a new flow."""
@@ -145,6 +146,7 @@ class EngineSession(Endpoint):
         "remote_left",
         "remote_links",
         "share",
+        "skipped_links",
         "unread",
         "waiters",
     )
@@ -164,14 +166,14 @@ class EngineSession(Endpoint):
         self.remote_links: dict[int, Link] = {}
         self.awaiting_attach: dict[tuple[str, bool], list[Link]] = {}
         self.writing_stopped = False
-        self.discarding = False
+        self.discarding = False  # Input is ignored after a protocol error.
         self.error: AmqpError | None = None
         self.incoming_window = engine.incoming_window
         self.incoming_left = self.incoming_window
         self.incoming_end = self.incoming_window
         self.low_mark = self.incoming_window // 2  # Reopen the window at this many frames left; -1 if a flow is due.
         self.unread = 0  # Bytes buffered in incoming streams.
-        self.waiters = 0
+        self.waiters = 0  # Callers that wait for input; see set_waiting.
         self.window_paused = False
         self.allows_overrun = False  # Accept transfers beyond the incoming window.
         self.share = WindowShare() if engine.shares_windows else None
@@ -180,7 +182,9 @@ class EngineSession(Endpoint):
         self.remote_handle_max = _MASK
         self.next_delivery_id = next_outgoing_id
         self.wasted_lookups = 0
-        self.backlog: deque[OutgoingTransfer] = deque()
+        self.backlog: deque[OutgoingTransfer] = deque()  # Deliveries that wait for the peer's window.
+        self.skipped_links: Sequence[Link] = ()  # One per transfer at the front of the backlog that may be overtaken.
+        # The unwritten range of dispositions: ids from batch_first up to, but excluding, batch_next.
         self.batch_state: DeliveryState | None = None
         self.batch_first = 0
         self.batch_next = _NO_RANGE
@@ -215,8 +219,8 @@ class EngineSession(Endpoint):
 
     def blocks(self, link: Link) -> bool:
         """Return whether a message sent on ``link`` now would have to wait behind the backlog."""
-        share, waiting = self.share, len(self.backlog)
-        return waiting > 0 and (share is None or waiting > len(share.skipped) or link in share.skipped)
+        waiting = len(self.backlog)
+        return waiting > 0 and (waiting > len(self.skipped_links) or link in self.skipped_links)
 
     def narrow_window(self, frames: int) -> None:
         """Reduce the incoming window to ``frames``, at least 1. Call this before sending the begin."""
@@ -326,6 +330,7 @@ class EngineSession(Endpoint):
         for table in (self.links, self.remote_links, self.awaiting_attach, self.incoming, self.outgoing):
             table.clear()
         self.backlog.clear()
+        self.skipped_links = ()
         self.context = self.share = None
 
     # Links
@@ -456,7 +461,7 @@ class EngineSession(Endpoint):
         if self.window_paused:
             if share is None:
                 return next_id if known else None, self.incoming_left, self.next_outgoing_id, OUTGOING_WINDOW
-            window //= 2  # A half window pauses large messages only; see WindowShare.
+            window //= 2  # A half window pauses large messages only; see window_sharing.
         if self.incoming_left < window or not self.window_paused:
             self.incoming_left = window
             self.incoming_end = (next_id + window) & _MASK
@@ -592,7 +597,7 @@ class EngineSession(Endpoint):
                 break
         if share is not None:
             backlog.extendleft(reversed(skipped))
-            share.skipped = [item.delivery.link for item in skipped]
+            self.skipped_links = [item.delivery.link for item in skipped]
 
     def abort(self, delivery: Delivery) -> None:
         """Abort an outgoing delivery that has not been written completely."""

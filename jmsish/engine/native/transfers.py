@@ -1,17 +1,13 @@
-"""Deliveries that span several frames or have to wait: segmentation, streaming and window sharing."""
+"""Writes outgoing deliveries as transfer frames when they span several frames or must wait for the session window."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.codec.frames import serial_difference
-from jmsish.engine.events import ARRIVED, SENT
+from jmsish.engine.events import SENT
 from jmsish.engine.native.backend import transfer_performative
 from jmsish.engine.native.delivery import UNSENT, Delivery
-from jmsish.types import Symbol
 
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
@@ -109,71 +105,6 @@ class OutgoingTransfer:
         engine.out_size += engine.backend.write_transfer(self.delivery, part, first, more)
 
 
-SHARED_WINDOWS: Final = Symbol("shared-windows")
-"""The connection property that requests window sharing."""
-
-MAX_LARGE_FRAMES: Final = 24
-"""Most large-message frames in flight per session. At a router's frame size this is 384 KiB, which keeps its input
-and output buffers together under 1 MB.
-"""
-
-
-class WindowShare:
-    """Keeps large messages from filling a session window that small messages also need.
-
-    A window counts frames of any size. A narrow one slows small messages, a wide one buffers too much of an unread
-    stream, and pausing it stalls the whole session. Peers that both set :data:`SHARED_WINDOWS` therefore follow two
-    rules, which are compatible with Part 2, 2.5.6:
-
-    - The sender has at most :data:`MAX_LARGE_FRAMES` frames of multi-frame deliveries that the peer's last flow has
-      not counted. Messages on other links overtake a delivery that waits for this reason.
-    - The receiver sends a flow after half that many frames. To pause large messages only, it advertises at most half
-      of its widest window.
-    """
-
-    __slots__ = ("received", "is_narrow", "skipped", "sent_narrow", "in_flight", "widest")
-
-    def __init__(self, window: int = 0) -> None:
-        self.in_flight: deque[int] = deque()  # Transfer-ids that the peer has not counted yet.
-        self.widest = window
-        self.is_narrow = False
-        self.skipped: list[Link] = []
-        """The links of the skipped transfers at the front of the backlog."""
-        # Large-message frames received since our last flow, and whether that flow paused them.
-        self.received = 0
-        self.sent_narrow = False
-
-    @property
-    def is_exhausted(self) -> bool:
-        """Whether another frame of a large message has to wait."""
-        return self.is_narrow or len(self.in_flight) >= MAX_LARGE_FRAMES
-
-    @property
-    def needs_flow(self) -> bool:
-        """Whether the peer needs a flow to continue sending large messages."""
-        return self.sent_narrow or self.received >= MAX_LARGE_FRAMES // 2
-
-    def on_flow_received(self, next_id: int, window: int) -> None:
-        """Record the next-incoming-id and incoming-window of the peer's flow."""
-        in_flight = self.in_flight
-        while in_flight and serial_difference(next_id, in_flight[0]) > 0:
-            in_flight.popleft()
-        self.widest = max(self.widest, window)
-        self.is_narrow = 2 * window <= self.widest
-
-    def on_flow_sent(self, narrow: bool) -> None:
-        self.received = 0
-        self.sent_narrow = narrow
-
-
-UNREAD_LIMIT = 1 << 20
-"""A session stops reopening its window when its streams hold this many unread bytes."""
-
-STREAM_FRAME = 1 << 15
-STREAM_WINDOW = 128
-"""Frame size and session window for streaming. At most their product, 4 MiB, arrives after the window is paused."""
-
-
 class OutgoingStream(OutgoingTransfer):
     """A delivery whose payload is supplied one frame at a time. Uses one credit.
 
@@ -252,61 +183,3 @@ class OutgoingStream(OutgoingTransfer):
             link.held.remove(self)
         link.queued -= 1
         link.credit += 1
-
-
-class IncomingStream:
-    """Buffers a delivery that is read while it arrives.
-
-    Unread bytes count towards :data:`UNREAD_LIMIT`. The limit is ignored while a caller waits for input on the
-    session, because that input may be queued behind an unread stream.
-    """
-
-    __slots__ = ("_awaited", "_delivery", "_parts", "_session", "_size", "dropped")
-
-    def __init__(self, delivery: Delivery, parts: Iterable[bytes]) -> None:
-        self._awaited = False
-        self._delivery: Delivery | None = delivery
-        self._session = delivery.link.session
-        self._parts: deque[bytes] = deque()
-        self._size = 0
-        self.dropped = False
-        for part in parts:
-            self.add(part)
-
-    def add(self, part: bytes) -> None:
-        if self.dropped or not part:
-            return
-        self._parts.append(part)
-        self._count_unread(len(part))
-        if self._awaited and self._delivery is not None:
-            self._awaited = False
-            self._session.engine.report((ARRIVED, self._delivery.link, self._delivery))
-
-    @property
-    def is_empty(self) -> bool:
-        return not self._parts
-
-    def await_more(self) -> bool:
-        """Return whether data is available. If not, the next part is reported as ARRIVED."""
-        self._awaited = not self._parts
-        return not self._awaited
-
-    def take(self) -> bytes:
-        """Remove and return the oldest part, or empty bytes if there is none."""
-        if not self._parts:
-            return b""
-        part = self._parts.popleft()
-        self._count_unread(-len(part))
-        return part
-
-    def drop(self) -> None:
-        """Discard the buffered data and all that still arrives."""
-        self.dropped = True
-        self._delivery = None  # Break the reference cycle.
-        self._parts.clear()
-        self._count_unread(-self._size)
-
-    def _count_unread(self, size: int) -> None:
-        self._size += size
-        self._session.unread += size
-        self._session.update_backpressure()

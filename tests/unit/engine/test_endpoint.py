@@ -13,7 +13,7 @@ from jmsish.engine.native.endpoint import (
     REMOTE_CLOSE,
     REMOTE_OPEN,
     STATE_NAMES,
-    TABLE,
+    TRANSITIONS,
     UNMAPPED,
     Endpoint,
 )
@@ -52,17 +52,17 @@ def test_table_matches_the_reference_model() -> None:
                 expected[0] == "closed",
                 expected[1] == "closed",
             )
-    assert len(pairs) == len(set(pairs.values())) == len(TABLE) == len(STATE_NAMES)
+    assert len(pairs) == len(set(pairs.values())) == len(TRANSITIONS) == len(STATE_NAMES)
 
 
-@pytest.mark.parametrize("state", range(len(TABLE)), ids=STATE_NAMES)
+@pytest.mark.parametrize("state", range(len(TRANSITIONS)), ids=STATE_NAMES)
 @pytest.mark.parametrize("step", STEPS)
 def test_allows_agrees_with_advance(state: int, step: int) -> None:
     endpoint = Endpoint()
     endpoint.state = state
     if endpoint.allows(step):
         endpoint.advance(step)
-        assert endpoint.state == TABLE[state][step] != UNMAPPED
+        assert endpoint.state == TRANSITIONS[state][step] != UNMAPPED
     else:
         with pytest.raises(EngineStateError, match=STATE_NAMES[state]):
             endpoint.advance(step)

@@ -10,8 +10,9 @@ from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.states import ACCEPTED, TransactionalState
 from jmsish.engine import events
 from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.incoming_stream import UNREAD_LIMIT, IncomingStream
 from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import OUTPUT_LIMIT, UNREAD_LIMIT, IncomingStream, OutgoingStream
+from jmsish.engine.native.transfers import OUTPUT_LIMIT, OutgoingStream
 from tests.support.engine.pair import Pair, event_names, expect
 from tests.support.protocol.frames import read
 

@@ -10,8 +10,10 @@ from hypothesis import strategies as st
 
 from jmsish.engine import events
 from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.native.incoming_stream import IncomingStream
 from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import MAX_LARGE_FRAMES, SHARED_WINDOWS, IncomingStream, OutgoingStream
+from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.engine.native.window_sharing import MAX_LARGE_FRAMES, SHARED_WINDOWS
 from tests.support.engine.pair import Pair, create_engine
 
 FRAME = 1024
