@@ -14,10 +14,9 @@ from __future__ import annotations
 import ctypes
 import uuid
 from dataclasses import dataclass, field
-from typing import NoReturn
 
 from jmsish.codec import NULL, TRUE, encode_binary, encode_boolean, encode_string, encode_uint, encode_ushort
-from jmsish.codec.conditions import FRAMING_ERROR, EngineStateError, ProtocolError
+from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.frames import HEADER, MIN_MAX_FRAME_SIZE, frame
 from jmsish.codec.performatives import (
     ATTACH,
@@ -46,6 +45,7 @@ from jmsish.engine.proton.patching import FIELDS_OFFSET, patch_frame, patch_list
 from jmsish.engine.proton.transport import ProtonTransport
 
 _MASK = 0xFFFFFFFF
+_ACCEPTED = ACCEPTED.encoded[2]  # A state's descriptor code is also its type in Proton.
 _MAX_TXN_ID = 64  # For the fast path. The specification allows 32 bytes, but Artemis uses 36.
 _TRANSFER_OVERHEAD = 96  # Upper bound for one of Proton's transfer frames, excluding its payload and state.
 
@@ -203,9 +203,7 @@ class ProtonBackend(Backend):
             last = next(reversed(self._sessions.values()), None)
             pointer = pn.session_next(last.pointer, 0) if last else pn.session_head(self._transport.connection, 0)
             if not pointer:
-                raise ProtocolError(
-                    FRAMING_ERROR, f"Proton did not accept the begin on channel {session.remote_channel}"
-                )
+                self._transport.reject(f"the begin on channel {session.remote_channel}")
             self._sessions[session] = _Session(pointer)
 
     def write_end(self, session: EngineSession, error: AmqpError | None) -> int:
@@ -276,7 +274,7 @@ class ProtonBackend(Backend):
         }
         self._feed(link.session.remote_channel, patch_list(ATTACH, fields, 0, identity))
         if not pn.link_state(pn_link.pointer) & pn.REMOTE_ACTIVE:
-            raise ProtocolError(FRAMING_ERROR, f"Proton did not accept the attach of {link.name!r}")
+            self._transport.reject(f"the attach of {link.name!r}")
 
     def write_detach(self, link: Link, closed: bool, error: AmqpError | None) -> int:
         self.flush()
@@ -424,15 +422,15 @@ class ProtonBackend(Backend):
                 delivery.payload = self.on_transfer(delivery, delivery.payload, False, False)
             return
         self.flush()
-        self._transport.feed(frames)
-        read_payload, link = self._transport.read_payload, None
+        transport, link = self._transport, None
+        transport.push(frames)  # If Proton rejects a frame, its delivery is missing below.
         for delivery in deliveries:
             if delivery.link is not link:
                 link = delivery.link
                 pn_session = self._sessions[link.session]
                 link_pointer = pn_session.links[link].pointer
-            pointer = pn.link_current(link_pointer) or _reject_transfer()
-            delivery.payload = read_payload(link_pointer, len(delivery.payload))
+            pointer = pn.link_current(link_pointer) or transport.reject("a transfer")
+            delivery.payload = transport.read_payload(link_pointer, len(delivery.payload))
             if delivery.settled:
                 pn.delivery_settle(pointer)
             else:
@@ -478,7 +476,7 @@ class ProtonBackend(Backend):
             TRUE if aborted else NULL,
         )
         self._feed(session.remote_channel, performative + payload)
-        pointer = pn.link_current(pn_link.pointer) or _reject_transfer()
+        pointer = pn.link_current(pn_link.pointer) or self._transport.reject("a transfer")
         payload = b"" if aborted else self._transport.read_payload(pn_link.pointer, len(payload))
         if more and not aborted:
             # Kept out of the session's table: Proton would drop the rest if the delivery were settled now.
@@ -515,9 +513,15 @@ class ProtonBackend(Backend):
         self.flush()
         pn_session = self._sessions[session]
         unsettled = pn_session.incoming if is_receiver else pn_session.outgoing
+        if first == last and settled and state is ACCEPTED and not pn_session.renumbered and first in unsettled:
+            pointer = unsettled.pop(first)  # Hot path: Proton's frame for one accepted delivery needs no check.
+            pn.delivery_update(pointer, _ACCEPTED)
+            pn.delivery_settle(pointer)
+            if data := self._transport.take_output():
+                return self._write(data)
         find = unsettled.pop if settled else unsettled.get
         count = ((last - first) & _MASK) + 1
-        pointers = [pointer for key in range(first, first + count) if (pointer := find(key & _MASK, None))]
+        pointers = [found for key in range(first, first + count) if (found := find(key & _MASK, None))]
         # Proton merges only accepted and released into ranges. For other states, its first frame is widened instead.
         if state is ACCEPTED or state is RELEASED:
             exact, state_type = len(pointers) == count, state.encoded[2]
@@ -572,10 +576,6 @@ class ProtonBackend(Backend):
         for pointer in pointers:
             pn.delivery_settle(pointer)
         self._transport.take_output()
-
-
-def _reject_transfer() -> NoReturn:
-    raise ProtocolError(FRAMING_ERROR, "Proton did not accept a transfer")
 
 
 def _missing_fields(body: bytes, exact: dict[int, bool]) -> dict[int, bytes]:

@@ -48,10 +48,17 @@ def _ctype(cffi_type: Any) -> Any:
     return {"void": None, "pointer": ctypes.c_void_p, "struct": Tag}[cffi_type.kind]
 
 
+def _argument_ctype(cffi_type: Any) -> Any:
+    """Pass a pointer-sized integer as a pointer, which ctypes converts in half the time."""
+    if cffi_type.kind == "primitive" and ffi.sizeof(cffi_type) == ffi.sizeof("void *"):
+        return ctypes.c_void_p
+    return _ctype(cffi_type)
+
+
 def _bind(name: str) -> Callable[..., Any]:
     function = ffi.addressof(lib, "pn_" + name)
     signature = ffi.typeof(function)
-    prototype = ctypes.PYFUNCTYPE(_ctype(signature.result), *map(_ctype, signature.args))
+    prototype = ctypes.PYFUNCTYPE(_ctype(signature.result), *map(_argument_ctype, signature.args))
     return prototype(int(ffi.cast("uintptr_t", function)))
 
 

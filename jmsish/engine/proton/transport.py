@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import weakref
-from typing import Any
+from typing import Any, NoReturn
 
 from jmsish.codec.conditions import FRAMING_ERROR, INTERNAL_ERROR, ProtocolError
 from jmsish.codec.frames import AMQP_HEADER, HEADER
@@ -27,6 +27,7 @@ class ProtonTransport:
         self._finalizer.atexit = False  # Daemon threads may still use the connection at exit.
         self._buffer: Any = ctypes.create_string_buffer(_BUFFER_SIZE)  # Slices are bytes, contrary to the type stubs.
         self._address = Pointer(ctypes.addressof(self._buffer))
+        self._taken = 0  # Bytes of output that were returned but are still in Proton's buffer.
         pn.transport_set_max_frame(self.pointer, 0)  # The engine checks frame sizes.
         pn.transport_bind(self.pointer, self.connection)
         # The engine's handshake exchanges the real headers and runs SASL.
@@ -49,21 +50,32 @@ class ProtonTransport:
         """Have Proton parse complete frames. Raise ProtocolError if it rejects one."""
         self.push(frames)
         if pn.transport_capacity(self.pointer) < 0:
-            self.failed = True
-            condition = pn.transport_condition(self.pointer)
-            reason = f"{_text(pn.condition_get_name(condition))} {_text(pn.condition_get_description(condition))}"
-            raise ProtocolError(FRAMING_ERROR, f"Proton rejected a frame: {reason}")
+            self.reject("a frame")
+
+    def reject(self, subject: str) -> NoReturn:
+        """Stop using Proton, and raise a ProtocolError with its reason for not accepting some input."""
+        self.failed = True
+        condition = pn.transport_condition(self.pointer)
+        reason = f"{_text(pn.condition_get_name(condition))} {_text(pn.condition_get_description(condition))}".strip()
+        raise ProtocolError(FRAMING_ERROR, f"Proton rejected {subject}: {reason or 'no reason given'}")
 
     def take_output(self) -> bytes:
         """Return all frames that Proton has to write."""
         if self.failed:
             return b""
-        chunks = []
+        size = pn.transport_peek(self.pointer, self._address, _BUFFER_SIZE)
+        if size < 0:  # Proton's output has ended.
+            return b""
+        data: bytes = self._buffer[self._taken : size]
+        if size < _BUFFER_SIZE // 2:
+            # Proton had room for more, so there is no more. Removing the output later saves a call for most frames.
+            self._taken = size
+            return data
+        chunks, self._taken = [data], 0
+        pn.transport_pop(self.pointer, size)
         while (size := pn.transport_peek(self.pointer, self._address, _BUFFER_SIZE)) > 0:
             chunks.append(self._buffer[:size])
             pn.transport_pop(self.pointer, size)
-            if size < _BUFFER_SIZE // 2 and len(chunks) == 1:
-                break  # Proton had room for more, so there is no more.
         return b"".join(chunks)
 
     def take_frame(self, code: int) -> bytes:
@@ -87,7 +99,7 @@ class ProtonTransport:
             buffer = bytearray(size)
             if pn.link_recv(link, Pointer(ctypes.addressof(ctypes.c_char.from_buffer(buffer))), size) == size:
                 return bytes(buffer)
-        raise ProtocolError(FRAMING_ERROR, f"Proton did not accept a transfer with a payload of {size} bytes")
+        self.reject(f"a transfer with a payload of {size} bytes")
 
 
 def _free(transport: Pointer, connection: Pointer) -> None:
