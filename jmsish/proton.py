@@ -5,6 +5,7 @@ This module needs the ``proton`` extra and works with either engine.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 from jmsish.codec.message import ReceivedMessage
@@ -13,8 +14,11 @@ from jmsish.engine.proton import bindings
 from jmsish.errors import MessageFormatError
 from jmsish.message import Message
 from jmsish.message.factory import decode_message
+from jmsish.types import Array, Described
 
 __all__ = ["from_proton", "to_proton"]
+
+_MAX_VALUES = 65_535  # The capacity of a pn_data_t, which holds one section.
 
 
 def to_proton(message: Message) -> Any:
@@ -31,18 +35,47 @@ def to_proton(message: Message) -> Any:
 
     Raises:
         TypeError: ``message`` is not a jmsish message.
-        MessageFormatError: The message is malformed, or Proton cannot represent it.
+        MessageFormatError: The message is malformed, or Proton cannot represent it: a section has more than 65,535
+            values, a map has a binary key, or a header such as the type or an address contains a NUL.
     """
     if not isinstance(message, Message):
         raise TypeError(f"expected a jmsish message, not {type(message).__module__}.{type(message).__name__}")
     converted = bindings.Message()
     try:
-        converted.decode(encode_snapshot(message))
+        encoded = encode_snapshot(message)
+        _check_fits(ReceivedMessage(encoded))
+        converted.decode(encoded)
     except (ValueError, TypeError, KeyError, bindings.ProtonException) as error:
         raise MessageFormatError(f"cannot convert the message to a proton.Message: {error}") from error
     for section in ("instructions", "annotations", "properties", "body"):
         setattr(converted, section, _copy_binaries(getattr(converted, section)))
     return converted
+
+
+def _check_fits(source: ReceivedMessage) -> None:
+    """Raise ValueError for the data that Proton would truncate without an error."""
+    _, _, to, subject, reply_to, _, *others = source.properties()  # Proton keeps a NUL in an ID.
+    for text in (to, subject, reply_to, *others):
+        if isinstance(text, str) and "\0" in text:
+            raise ValueError(f"Proton would truncate the header value {text!r} at its NUL character")
+    _, body = source.body()
+    for section in (source.delivery_annotations(), source.message_annotations(), source.application_properties(), body):
+        if (count := _count_values(section)) > _MAX_VALUES:
+            raise ValueError(f"a section has {count} values, but Proton holds at most {_MAX_VALUES}")
+
+
+def _count_values(value: Any) -> int:
+    """Count a value and all values nested in it."""
+    children: Iterable[Any] = ()
+    if isinstance(value, dict):
+        children = (*value, *value.values())
+    elif isinstance(value, (list, tuple)):
+        children = value
+    elif isinstance(value, Described):
+        children = (value.descriptor, value.value)
+    elif isinstance(value, Array):
+        children = value.items if value.descriptor is None else (value.descriptor, *value.items)
+    return 1 + sum(map(_count_values, children))
 
 
 def _copy_binaries(value: Any) -> Any:

@@ -132,6 +132,30 @@ def test_converted_message_can_be_sent(engine):
     assert received.annotations["x-opt-key"] == "value"
 
 
+@pytest.mark.parametrize(
+    "build",
+    [
+        lambda count: jmsish.StreamMessage(list(range(count - 1))),
+        lambda count: jmsish.MapMessage({str(number): number for number in range(count // 2)}),
+    ],
+    ids=["list", "map"],
+)
+def test_body_that_proton_would_truncate_raises(build):
+    largest = build(65_535)
+    assert to_proton(largest).body == largest.body
+    with pytest.raises(jmsish.MessageFormatError, match="at most 65535"):
+        to_proton(build(65_536))
+
+
+def test_header_that_proton_would_truncate_raises():
+    message = jmsish.TextMessage("a\0b")
+    message.jms_correlation_id = "c\0d"
+    assert to_proton(message).correlation_id == "c\0d"
+    message.jms_type = "e\0f"
+    with pytest.raises(jmsish.MessageFormatError, match="NUL"):
+        to_proton(message)
+
+
 def test_invalid_input_raises():
     with pytest.raises(TypeError, match="proton"):
         to_proton(proton.Message())
