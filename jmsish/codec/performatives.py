@@ -25,18 +25,19 @@ from jmsish.codec import (
     encode_ulong,
     encode_ushort,
 )
-from jmsish.codec.frames import read_fields
-from jmsish.codec.states import (
+from jmsish.codec.composites import (
     UINT_MAX,
-    AmqpError,
-    DeliveryState,
+    ULONG_MAX,
     composite,
     encode_fields,
     number_field,
-    to_error,
+    optional_field,
+    symbols_field,
     typed_field,
 )
-from jmsish.codec.termini import Terminus, to_symbols, to_terminus
+from jmsish.codec.frames import read_fields
+from jmsish.codec.states import AmqpError, DeliveryState, to_error
+from jmsish.codec.termini import Terminus, to_terminus
 from jmsish.types import Symbol
 
 OPEN, BEGIN, ATTACH, FLOW, TRANSFER, DISPOSITION, DETACH, END, CLOSE = range(0x10, 0x19)
@@ -324,10 +325,6 @@ def _text(fields: list[Any], index: int, name: str, mandatory: bool = False) -> 
     return None if value is None else str(value)
 
 
-def _symbols(fields: list[Any], index: int, name: str) -> tuple[str, ...]:
-    return to_symbols(fields[index] if index < len(fields) else None, name)
-
-
 def _map(fields: list[Any], index: int, name: str) -> Mapping[Any, Any] | None:
     value: Mapping[Any, Any] | None = typed_field(fields, index, dict, name)
     return value
@@ -340,8 +337,8 @@ def read_open(fields: list[Any]) -> Open:
         max_frame_size=_or_default(number_field(fields, 2, "open.max-frame-size"), UINT_MAX),
         channel_max=_or_default(number_field(fields, 3, "open.channel-max", 0xFFFF), 0xFFFF),
         idle_time_out=number_field(fields, 4, "open.idle-time-out"),
-        offered_capabilities=_symbols(fields, 7, "open.offered-capabilities"),
-        desired_capabilities=_symbols(fields, 8, "open.desired-capabilities"),
+        offered_capabilities=symbols_field(fields, 7, "open.offered-capabilities"),
+        desired_capabilities=symbols_field(fields, 8, "open.desired-capabilities"),
         properties=_map(fields, 9, "open.properties"),
     )
 
@@ -366,14 +363,14 @@ def read_attach(fields: list[Any]) -> Attach:
         is_receiver=typed_field(fields, 2, bool, "attach.role", mandatory=True),
         snd_settle_mode=_or_default(number_field(fields, 3, "attach.snd-settle-mode", 2), 2),
         rcv_settle_mode=_or_default(number_field(fields, 4, "attach.rcv-settle-mode", 1), 0),
-        source=to_terminus(fields[5] if len(fields) > 5 else None),
-        target=to_terminus(fields[6] if len(fields) > 6 else None),
+        source=to_terminus(optional_field(fields, 5)),
+        target=to_terminus(optional_field(fields, 6)),
         unsettled=_map(fields, 7, "attach.unsettled"),
         incomplete_unsettled=bool(typed_field(fields, 8, bool, "attach.incomplete-unsettled")),
         initial_delivery_count=number_field(fields, 9, "attach.initial-delivery-count"),
-        max_message_size=_or_default(number_field(fields, 10, "attach.max-message-size", (1 << 64) - 1), 0),
-        offered_capabilities=_symbols(fields, 11, "attach.offered-capabilities"),
-        desired_capabilities=_symbols(fields, 12, "attach.desired-capabilities"),
+        max_message_size=_or_default(number_field(fields, 10, "attach.max-message-size", ULONG_MAX), 0),
+        offered_capabilities=symbols_field(fields, 11, "attach.offered-capabilities"),
+        desired_capabilities=symbols_field(fields, 12, "attach.desired-capabilities"),
         properties=_map(fields, 13, "attach.properties"),
     )
 
@@ -382,9 +379,9 @@ def read_detach(fields: list[Any]) -> tuple[int, bool, AmqpError | None]:
     """Return the handle, closed flag and error of a detach."""
     handle = _required_number(fields, 0, "detach.handle")
     closed = bool(typed_field(fields, 1, bool, "detach.closed"))
-    return handle, closed, to_error(fields[2] if len(fields) > 2 else None)
+    return handle, closed, to_error(optional_field(fields, 2))
 
 
 def read_error(fields: list[Any]) -> AmqpError | None:
     """Return the error of an end or close."""
-    return to_error(fields[0] if fields else None)
+    return to_error(optional_field(fields, 0))

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from struct import Struct
 from typing import Any
 
 from jmsish.codec import (
@@ -15,26 +14,31 @@ from jmsish.codec import (
     DecodeError,
     decode,
     encode,
-    encode_binary,
     encode_boolean,
-    encode_described,
-    encode_list,
-    encode_map,
     encode_string,
     encode_symbol,
     encode_uint,
     encode_ulong,
 )
+from jmsish.codec.composites import (
+    UINT_MAX,
+    ULONG_MAX,
+    composite,
+    described_fields,
+    encode_fields,
+    number_field,
+    optional_field,
+    txn_composite,
+    typed_field,
+)
 from jmsish.types import Described
-
-UINT_MAX = 0xFFFFFFFF
-ULONG_MAX = 0xFFFFFFFFFFFFFFFF
 
 __all__ = [
     "ACCEPTED",
     "MODIFIED_FAILED",
     "MODIFIED_FAILED_UNDELIVERABLE",
     "RELEASED",
+    "UINT_MAX",
     "Accepted",
     "AmqpError",
     "Declared",
@@ -49,31 +53,11 @@ __all__ = [
     "decode_state",
     "encode_fields",
     "to_error",
-    "described_fields",
-    "number_field",
     "to_state",
     "txn_composite",
     "typed_field",
 ]
 
-
-def composite(code: int, *parts: bytes) -> bytes:
-    """Build a described list from encoded fields, omitting trailing nulls."""
-    count = len(parts)
-    while count and parts[count - 1] == NULL:
-        count -= 1
-    return encode_described(code, encode_list(parts[:count]))
-
-
-def txn_composite(code: int, txn_id: bytes, second: bytes = b"") -> bytes:
-    """Like :func:`composite`, but faster, for a transaction ID and an optional second field."""
-    size = 3 + len(txn_id) + len(second)
-    if size > 0xFF:
-        return composite(code, encode_binary(txn_id), second or NULL)
-    return _pack_txn_head(0x53, code, 0xC0, size, 2 if second else 1, 0xA0, len(txn_id)) + txn_id + second
-
-
-_pack_txn_head = Struct("x7B").pack
 _set = object.__setattr__
 
 
@@ -110,15 +94,6 @@ class AmqpError:
             (self.description or "").encode()[: max(max_size - len(self.condition) - 16, 0)].decode("utf-8", "ignore")
         )
         return AmqpError(self.condition[: max_size - 16], text or None)
-
-
-def encode_fields(fields: Mapping[Any, Any]) -> bytes:
-    """Encode a map, converting string keys to symbols."""
-    parts: list[bytes] = []
-    for key, value in fields.items():
-        parts.append(encode_symbol(key) if isinstance(key, str) else encode(key))
-        parts.append(encode(value))
-    return encode_map(parts)
 
 
 class DeliveryState:
@@ -238,32 +213,6 @@ MODIFIED_FAILED_UNDELIVERABLE = Modified(delivery_failed=True, undeliverable_her
 # Decoding
 
 
-def typed_field(
-    fields: list[Any], index: int, expected: type | tuple[type, ...], name: str, mandatory: bool = False
-) -> Any:
-    """Return a field after checking its type, or None if it is optional and absent."""
-    value = fields[index] if index < len(fields) else None
-    if value is None:
-        if mandatory:
-            raise DecodeError(f"the mandatory field {name} is missing", 0)
-        return None
-    if not isinstance(value, expected) or (isinstance(value, bool) and expected is int):
-        raise DecodeError(f"the field {name} cannot be a {type(value).__name__}", 0)
-    return value
-
-
-def number_field(
-    fields: list[Any], index: int, name: str, limit: int = UINT_MAX, *, mandatory: bool = False
-) -> int | None:
-    """Return an integer field of any width after checking that it is between 0 and ``limit``."""
-    value = typed_field(fields, index, int, name, mandatory)
-    if value is None:
-        return None
-    if not 0 <= value <= limit:
-        raise DecodeError(f"the field {name} cannot be {int(value)}", 0)
-    return int(value)
-
-
 def to_error(value: Any) -> AmqpError | None:
     """Convert a decoded error field. Raise DecodeError if it is neither an error nor null."""
     if value is None:
@@ -280,24 +229,16 @@ def to_error(value: Any) -> AmqpError | None:
         raise DecodeError("the field error.condition is not a valid symbol", 0) from None
 
 
-def described_fields(value: Described, name: str) -> list[Any]:
-    fields = value.value
-    if not isinstance(fields, list):
-        raise DecodeError(f"{name} is not a described list", 0)
-    return fields
-
-
 def _rejected(fields: list[Any]) -> DeliveryState:
-    return Rejected(to_error(fields[0] if fields else None))
+    return Rejected(to_error(optional_field(fields, 0)))
 
 
 def _modified(fields: list[Any]) -> DeliveryState:
     failed = typed_field(fields, 0, bool, "modified.delivery-failed")
     undeliverable = typed_field(fields, 1, bool, "modified.undeliverable-here")
     annotations = typed_field(fields, 2, dict, "modified.message-annotations")
-    if annotations is None:
-        if failed:
-            return MODIFIED_FAILED_UNDELIVERABLE if undeliverable else MODIFIED_FAILED
+    if failed and annotations is None:
+        return MODIFIED_FAILED_UNDELIVERABLE if undeliverable else MODIFIED_FAILED
     return Modified(bool(failed), bool(undeliverable), annotations)
 
 
@@ -309,7 +250,7 @@ def _received(fields: list[Any]) -> DeliveryState:
 
 def _transactional(fields: list[Any]) -> DeliveryState:
     txn_id = typed_field(fields, 0, bytes, "transactional-state.txn-id", mandatory=True)
-    outcome = fields[1] if len(fields) > 1 else None
+    outcome = optional_field(fields, 1)
     return TransactionalState(txn_id, None if outcome is None else to_state(outcome))
 
 

@@ -6,26 +6,18 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from jmsish.codec import (
-    NULL,
-    TRUE,
-    DecodeError,
-    encode,
-    encode_string,
-    encode_symbol,
-    encode_symbols,
-    encode_uint,
-)
-from jmsish.codec.states import (
-    DeliveryState,
+from jmsish.codec import NULL, TRUE, encode, encode_string, encode_symbol, encode_symbols, encode_uint
+from jmsish.codec.composites import (
     composite,
     described_fields,
     encode_fields,
     number_field,
-    to_state,
+    optional_field,
+    symbols_field,
     typed_field,
 )
-from jmsish.types import Array, Described, Symbol
+from jmsish.codec.states import DeliveryState, to_state
+from jmsish.types import Described, Symbol
 
 __all__ = ["Coordinator", "Source", "Target", "Terminus", "to_symbols", "to_terminus"]
 
@@ -120,27 +112,17 @@ def _common_fields(terminus: Source | Target) -> tuple[bytes, ...]:
 
 
 def to_symbols(value: Any, name: str) -> tuple[str, ...]:
-    """Read a ``multiple`` symbol field, which may be null, one symbol or an array (Part 1, 1.4)."""
-    if value is None:
-        return ()
-    if isinstance(value, Symbol):
-        return (str(value),)
-    if isinstance(value, (Array, list)) and all(isinstance(item, Symbol) for item in value):
-        return tuple(str(item) for item in value)
-    raise DecodeError(f"the field {name} must contain only symbols", 0)
-
-
-def _read_address(fields: list[Any], name: str) -> str | None:
-    address = typed_field(fields, 0, str, f"{name}.address")
-    return None if address is None else str(address)
+    """Read one value as a ``multiple`` symbol field."""
+    return symbols_field([value], 0, name)
 
 
 def _read_common_fields(fields: list[Any], name: str) -> dict[str, Any]:
+    address = typed_field(fields, 0, str, f"{name}.address")
     durable = number_field(fields, 1, f"{name}.durable")
     policy = typed_field(fields, 2, Symbol, f"{name}.expiry-policy")
     timeout = number_field(fields, 3, f"{name}.timeout")
     return {
-        "address": _read_address(fields, name),
+        "address": None if address is None else str(address),
         "durable": durable or 0,
         "expiry_policy": "session-end" if policy is None else str(policy),
         "timeout": timeout or 0,
@@ -149,32 +131,25 @@ def _read_common_fields(fields: list[Any], name: str) -> dict[str, Any]:
     }
 
 
-def _optional_field(fields: list[Any], index: int) -> Any:
-    return fields[index] if index < len(fields) else None
-
-
 def _read_source(fields: list[Any]) -> Source:
     mode = typed_field(fields, 6, Symbol, "source.distribution-mode")
-    outcome, outcomes = _optional_field(fields, 8), _optional_field(fields, 9)
+    outcome, outcomes = optional_field(fields, 8), optional_field(fields, 9)
     return Source(
         **_read_common_fields(fields, "source"),
         distribution_mode=None if mode is None else str(mode),
         filter=typed_field(fields, 7, dict, "source.filter"),
         default_outcome=None if outcome is None else to_state(outcome),
-        outcomes=None if outcomes is None else to_symbols(outcomes, "source.outcomes"),
-        capabilities=to_symbols(_optional_field(fields, 10), "source.capabilities"),
+        outcomes=None if outcomes is None else symbols_field(fields, 9, "source.outcomes"),
+        capabilities=symbols_field(fields, 10, "source.capabilities"),
     )
 
 
 def _read_target(fields: list[Any]) -> Target:
-    return Target(
-        **_read_common_fields(fields, "target"),
-        capabilities=to_symbols(_optional_field(fields, 6), "target.capabilities"),
-    )
+    return Target(**_read_common_fields(fields, "target"), capabilities=symbols_field(fields, 6, "target.capabilities"))
 
 
 def _read_coordinator(fields: list[Any]) -> Coordinator:
-    return Coordinator(to_symbols(_optional_field(fields, 0), "coordinator.capabilities"))
+    return Coordinator(symbols_field(fields, 0, "coordinator.capabilities"))
 
 
 _TERMINI: dict[Any, Any] = {

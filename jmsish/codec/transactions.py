@@ -6,12 +6,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from jmsish.codec import FALSE, NULL, TRUE, DecodeError, decode, encode
-from jmsish.codec.states import (
-    composite,
-    described_fields,
-    txn_composite,
-    typed_field,
-)
+from jmsish.codec.composites import composite, described_fields, optional_field, txn_composite, typed_field
+from jmsish.message.fields import AMQP_SEQUENCE, AMQP_VALUE, DATA, SECTION_CODES
 from jmsish.types import Described
 
 
@@ -30,38 +26,23 @@ class Discharge:
     fail: bool = False
 
 
-_AMQP_VALUE = b"\x00\x53\x77"
+_VALUE_DESCRIPTOR = b"\x00\x53\x77"
 
 
 def encode_control(command: Declare | Discharge) -> bytes:
     """Encode a control message as a single amqp-value section (Part 4, 4.2 and 4.3)."""
     if isinstance(command, Declare):
         global_id = NULL if command.global_id is None else encode(command.global_id)
-        return _AMQP_VALUE + composite(0x31, global_id)
+        return _VALUE_DESCRIPTOR + composite(0x31, global_id)
     return encode_discharge(command.txn_id, command.fail)
 
 
 def encode_discharge(txn_id: bytes, fail: bool) -> bytes:
-    return _AMQP_VALUE + txn_composite(0x32, txn_id, TRUE if fail else FALSE)
+    return _VALUE_DESCRIPTOR + txn_composite(0x32, txn_id, TRUE if fail else FALSE)
 
 
 _DECLARE = Declare()
 ENCODED_DECLARE = encode_control(_DECLARE)
-
-
-_SECTIONS: dict[Any, int] = {
-    name: code
-    for code, text in enumerate(
-        (
-            "amqp:header:list", "amqp:delivery-annotations:map", "amqp:message-annotations:map",
-            "amqp:properties:list", "amqp:application-properties:map", "amqp:data:binary",
-            "amqp:amqp-sequence:list", "amqp:amqp-value:*", "amqp:footer:map",
-        ),
-        0x70,
-    )
-    for name in (code, text)
-}  # fmt: skip
-
 
 CONTROL_LIMIT = 1 << 16
 """Largest control message in bytes, which bounds decoding time. A typical one is under 100."""
@@ -81,12 +62,12 @@ def decode_control(payload: bytes) -> Declare | Discharge:
         section, pos = decode(payload, pos)
         if not isinstance(section, Described) or not isinstance(section.descriptor, (int, str)):
             raise DecodeError("control message contains a value that is not a section", pos)
-        code = _SECTIONS.get(section.descriptor)
-        if code is None:
+        code = SECTION_CODES.get(section.descriptor) if isinstance(section.descriptor, str) else section.descriptor
+        if code not in SECTION_CODES.values():
             raise DecodeError(f"control message contains the unknown section {section.descriptor!r}", pos)
-        if code in (0x75, 0x76):
+        if code in (DATA, AMQP_SEQUENCE):
             raise DecodeError("the body of a control message must be one amqp-value section", pos)
-        if code == 0x77:
+        if code == AMQP_VALUE:
             bodies.append(section.value)
     if len(bodies) != 1:
         raise DecodeError(f"control message has {len(bodies)} amqp-value sections, expected 1", pos)
@@ -96,8 +77,7 @@ def decode_control(payload: bytes) -> Declare | Discharge:
 def _read_control(body: Any) -> Declare | Discharge:
     if isinstance(body, Described):
         if body.descriptor in (0x31, "amqp:declare:list"):
-            fields = described_fields(body, "declare")
-            return Declare(fields[0] if fields else None)
+            return Declare(optional_field(described_fields(body, "declare"), 0))
         if body.descriptor in (0x32, "amqp:discharge:list"):
             fields = described_fields(body, "discharge")
             txn_id = typed_field(fields, 0, bytes, "discharge.txn-id", mandatory=True)

@@ -90,9 +90,7 @@ class BytesMessage(SequentialMessage):
     def get_body(self, type: type[_T]) -> _T | None:
         """Return the body as :meth:`Message.get_body` does (None if it is empty), and ``reset()`` the message."""
         self.reset()
-        body = super().get_body(type)
-        self.reset()
-        return body
+        return super().get_body(type)
 
     def _buffer(self) -> bytes | bytearray:
         value = self._body

@@ -9,6 +9,19 @@ DATA = 0x75
 AMQP_SEQUENCE = 0x76
 AMQP_VALUE = 0x77
 
+SECTION_CODES = {
+    "amqp:header:list": 0x70,
+    "amqp:delivery-annotations:map": 0x71,
+    "amqp:message-annotations:map": 0x72,
+    "amqp:properties:list": 0x73,
+    "amqp:application-properties:map": 0x74,
+    "amqp:data:binary": DATA,
+    "amqp:amqp-sequence:list": AMQP_SEQUENCE,
+    "amqp:amqp-value:*": AMQP_VALUE,
+    "amqp:footer:map": 0x78,
+}
+"""The numeric descriptor of each message section, by its symbolic descriptor."""
+
 # Fields of the properties section, by position (AMQP 3.2.4).
 MESSAGE_ID = 0
 USER_ID = 1

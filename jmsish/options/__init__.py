@@ -8,8 +8,8 @@ from jmsish.options.connection import ConnectionOptions, make_options
 from jmsish.options.failover import FailoverOptions
 from jmsish.options.keywords import OptionKeywords
 from jmsish.options.parameters import QPID_NAMES, QPID_UNSUPPORTED, WITHOUT_EFFECT
+from jmsish.options.proxy import Proxy, read_proxy
 from jmsish.options.url import ConnectionTarget, parse_url
-from jmsish.options.validators import Proxy, read_proxy
 
 __all__ = [
     "QPID_NAMES",

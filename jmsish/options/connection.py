@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from jmsish.options.failover import FAILOVER_FIELDS
+from jmsish.options.proxy import PROXY, Proxy
 from jmsish.options.suggestions import unknown_option
 from jmsish.options.validators import (
     CALLABLE,
@@ -15,11 +16,9 @@ from jmsish.options.validators import (
     NAMES,
     NON_EMPTY,
     OBJECT,
-    PROXY,
     TELEMETRY,
     TEXT,
     VHOST,
-    Proxy,
     ValidatedOptions,
     choice,
     count,

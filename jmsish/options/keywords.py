@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Literal, TypedDict
 
-from jmsish.options.validators import Proxy
+from jmsish.options.proxy import Proxy
 
 
 class OptionKeywords(TypedDict, total=False):

@@ -5,19 +5,19 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cache
 from sys import float_info
 from typing import Any
-from urllib.parse import unquote, urlsplit
 
 from jmsish import _pickling
 from jmsish.options.suggestions import unknown_name
 
 _MAX_HOST_BYTES = 255
 SURROGATE = re.compile("[\ud800-\udfff]")
+INVALID_HOST_CHARACTER = re.compile(r"[\s,;()\x00-\x1f\x7f\ud800-\udfff]")
+"""Characters that a host name cannot contain. A NUL would truncate it in the resolver or the certificate check."""
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class Validator:
     """``check`` validates and normalises a value; ``read`` parses URL text. Both take the option name first."""
 
     check: Callable[[str, Any], Any]
-    read: Callable[[str, str], Any]
+    read: Callable[[str, str], Any] = lambda name, text: text
 
 
 def option(default: Any, validator: Validator, *, secret: bool = False) -> Any:
@@ -120,7 +120,7 @@ def choice(*choices: str) -> Validator:
             raise ValueError(unknown_name(f"value of {name}", value, choices))
         return value
 
-    return Validator(check, lambda name, text: text)
+    return Validator(check)
 
 
 def optional(validator: Validator) -> Validator:
@@ -195,72 +195,12 @@ def _keyword_only(name: str, text: str) -> Any:
     raise ValueError(f"{name} cannot be given in a URL, only as a keyword")
 
 
-@dataclass(frozen=True)
-class Proxy(PicklableFields):
-    """The address and credentials of an HTTP proxy. An empty ``host`` means a direct connection."""
-
-    host: str
-    port: int = 0
-    username: str | None = None
-    password: str | None = field(default=None, repr=False)
-
-
-INVALID_HOST_CHARACTER = re.compile(r"[\s,;()\x00-\x1f\x7f\ud800-\udfff]")
-"""Characters that a host name cannot contain. A NUL would truncate it in the resolver or the certificate check."""
-
-
-def read_proxy(name: str, url: str) -> Proxy:
-    """Parse a proxy URL.
-
-    Args:
-        name: The option or environment variable that supplied the URL, for error messages.
-        url: ``http://[user:password@]host:port``, or an empty string for a direct connection.
-
-    Raises:
-        ValueError: The URL is invalid. The error does not quote it, because it may contain a password.
-    """
-    if not url:
-        return Proxy("")
-    requirement = f"{name} must be an HTTP proxy of the form http://host:port"
-    address = None
-    with suppress(ValueError):  # Do not chain urlsplit's error: it quotes the port, which may be a misplaced password.
-        parts = urlsplit(url if "://" in url else f"http://{url}")
-        address = parts.hostname, parts.port
-    if address is None:
-        raise ValueError(f"{requirement}, with a port from 1 to 65535 and any IPv6 address in brackets")
-    host, port = address
-    if parts.scheme != "http":
-        raise ValueError(f"{requirement}; the scheme {parts.scheme!r} is not supported")
-    if (
-        not host
-        or INVALID_HOST_CHARACTER.search(host)
-        or port == 0
-        or parts.path.strip("/")
-        or parts.query
-        or "@" in parts.fragment
-    ):
-        raise ValueError(requirement)
-    user, secret = (None if text is None else unquote(text) for text in (parts.username, parts.password))
-    if SURROGATE.search(f"{user}{secret}"):
-        raise ValueError(f"{name} contains an unpaired surrogate in its user name or password")
-    return Proxy(host, port or 80, user, secret)
-
-
-def _check_proxy(name: str, value: Any) -> Proxy | None:
-    if isinstance(value, str):
-        return read_proxy(name, value)
-    if value is not None and not isinstance(value, Proxy):
-        raise TypeError(f"{name} must be a str, not {type(value).__name__}")
-    return value
-
-
-PROXY = Validator(_check_proxy, lambda name, text: text)
 FLAG = Validator(_check_flag, _read_flag)
-TEXT = Validator(_check_text, lambda name, text: text)
-VHOST = Validator(_check_vhost, lambda name, text: text)
-NON_EMPTY = Validator(_check_non_empty, lambda name, text: text)
+TEXT = Validator(_check_text)
+VHOST = Validator(_check_vhost)
+NON_EMPTY = Validator(_check_non_empty)
 """A path or host name. An empty one, typically from an unset variable, must not silently select the default."""
-NAMES = Validator(_check_names, lambda name, text: text)
+NAMES = Validator(_check_names)
 CALLABLE = Validator(_check_callable, _keyword_only)
 TELEMETRY = Validator(_check_telemetry, _keyword_only)
 OBJECT = Validator(lambda name, value: value, _keyword_only)

@@ -196,22 +196,19 @@ class TreeBuilder:
         return Not(parts[1], parts[0].position)
 
     def conjunction(self, parts: list[Any]) -> Node:
-        left, _, right = parts
-        for operand in (left, right):
-            _check_condition(operand, "AND joins conditions")
-        if isinstance(left, And):
-            left.items.append(right)
-            return left
-        return And([left, right], left.position)
+        return self._join(parts, And, "AND joins conditions")
 
     def disjunction(self, parts: list[Any]) -> Node:
+        return self._join(parts, Or, "OR joins conditions")
+
+    def _join(self, parts: list[Any], chain: type[And | Or], reason: str) -> Node:
         left, _, right = parts
         for operand in (left, right):
-            _check_condition(operand, "OR joins conditions")
-        if isinstance(left, Or):
+            _check_condition(operand, reason)
+        if isinstance(left, chain):
             left.items.append(right)
             return left
-        return Or([left, right], left.position)
+        return chain([left, right], left.position)
 
 
 def _has_dangling_escape(pattern: str, escape: str) -> bool:

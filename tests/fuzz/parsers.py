@@ -28,7 +28,7 @@ from jmsish.engine.selection import load_backend
 from jmsish.errors import InvalidSelectorError, JMSError
 from jmsish.message import read_in
 from jmsish.options import parse_url
-from jmsish.options.validators import Proxy
+from jmsish.options.proxy import Proxy
 from jmsish.sasl.mechanisms import Credentials
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.sasl.oauth import read_bearer

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from jmsish.broker.config.reader import ConfigTable
-from jmsish.broker.config.settings import suggest_name
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.sasl.oauth import TOKEN_MECHANISMS
 from jmsish.sasl.scram import SCRAM_MECHANISMS
 

@@ -9,7 +9,8 @@ from typing import Any, Final
 from jmsish.broker.common.header_match import Criteria
 from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.common.topic_trie import normalised
-from jmsish.broker.config.settings import MAX_LONG, suggest_name
+from jmsish.broker.config.settings import MAX_LONG
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.codec.encoder import encode
 from jmsish.codec.message.selectors import Predicate, predicate
 from jmsish.errors import InvalidSelectorError

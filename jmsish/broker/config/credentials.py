@@ -134,9 +134,9 @@ class UserDirectory:
 
     def find(self, mechanism: str, username: str) -> tuple[ScramKey, str | None]:
         """Return a user's SCRAM key and name, or a decoy key and None for an unknown user."""
-        keys = self._keys.get(mechanism)
-        if keys is None:
-            keys = self._keys[mechanism] = self._derive(mechanism)
+        if mechanism not in self._keys:
+            self._cache_keys(mechanism)
+        keys = self._keys[mechanism]
         decoy = self._decoy_key(mechanism, username, sorted({key.iterations for key, _ in keys.values()}))
         return keys.get(username, (decoy, None))
 

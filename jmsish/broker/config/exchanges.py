@@ -9,7 +9,8 @@ from typing import Any, Final
 from jmsish.broker.common.names import MANAGEMENT, check_text
 from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, TYPES, Binding, parse_binding
 from jmsish.broker.config.reader import ConfigTable
-from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings, suggest_name
+from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings
+from jmsish.broker.config.suggestions import suggest_name
 
 AMQ_TOPIC: Final = "amq.topic"
 PREDECLARED: Final[Mapping[str, str]] = {

@@ -81,15 +81,8 @@ def _read_listener(table: ConfigTable, router: RouterConfig) -> ListenerConfig:
     for origin in origins:
         with table.errors.collect(table.location):
             check_origin(origin)
-    return ListenerConfig(
-        host,
-        port,
-        protocol,
-        origins,
-        **_read_tls(table),
-        allow_insecure=table.flag("allow_insecure"),
-        role=role,
-    )
+    tls = _read_tls(table)
+    return ListenerConfig(host, port, protocol, origins, **tls, allow_insecure=table.flag("allow_insecure"), role=role)
 
 
 def _read_tls(table: ConfigTable) -> dict[str, Any]:

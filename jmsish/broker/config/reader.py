@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from jmsish.broker.config.settings import MAX_LONG, is_number, suggest_name
+from jmsish.broker.config.settings import MAX_LONG, is_number
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.errors import InvalidSelectorError
 
 
@@ -116,14 +117,14 @@ class ConfigTable:
 
     def integer(self, key: str, default: Any = 0, *, minimum: int = 0, maximum: int | None = None) -> Any:
         """Read an integer within bounds. The default maximum is that of an AMQP long."""
-        value = self.values.get(key, default)
         if key not in self.values:
             return default
+        value = self.values[key]
+        upper = MAX_LONG if maximum is None else maximum
         is_integer = isinstance(value, int) and not isinstance(value, bool)
-        if is_integer and minimum <= value <= (MAX_LONG if maximum is None else maximum):
+        if is_integer and minimum <= value <= upper:
             return value
         is_bounded = maximum is not None or (is_integer and value > minimum)
-        upper = MAX_LONG if maximum is None else maximum
         self.report_invalid(
             key, f"a whole number from {minimum} to {upper}" if is_bounded else f"a whole number, {minimum} or more"
         )
@@ -186,8 +187,5 @@ class ConfigTable:
 
 def _describe(key: str, value: object) -> str:
     """Show a value in an error, or only its type if it may hold a secret, as a misplaced table of users does."""
-    return (
-        type(value).__name__
-        if key in ("url", "key", "key_password") or isinstance(value, (Mapping, bytes))
-        else repr(value)
-    )
+    may_be_secret = key in ("url", "key", "key_password") or isinstance(value, (Mapping, bytes))
+    return type(value).__name__ if may_be_secret else repr(value)

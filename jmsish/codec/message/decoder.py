@@ -10,7 +10,6 @@ from jmsish.codec.decoder import DecodeError, decode
 from jmsish.codec.message.prefix_cache import MAX_CREDIT, PATTERN_COST, PrefixPattern, build_pattern
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
-    DELIVERY_ANNOTATIONS,
     FOOTER,
     NO_HEADER,
     PROPERTIES,
@@ -158,11 +157,12 @@ class ReceivedMessage:
         """Return the header, with AMQP defaults for missing fields."""
         return self.prefix.header
 
-    def delivery_annotations(self) -> dict[Any, Any]:
+    def raw_annotations(self, section: int) -> dict[Any, Any]:
+        """Return the delivery or message annotations, by section code, including any numeric keys."""
         pos = 0
         while pos < self.bare:
             code, value_pos = section_at(self.payload, pos)
-            if code == DELIVERY_ANNOTATIONS:
+            if code == section:
                 return decode(self.payload, value_pos)[0] or {}
             pos = skip(self.payload, value_pos)
         return {}

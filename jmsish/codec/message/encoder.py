@@ -35,20 +35,13 @@ from jmsish.codec.message.sections import (
     encode_symbolic,
 )
 from jmsish.destination import Destination, Prefixes, wire_name
-from jmsish.message import BytesMessage, Message, body_to_message
-from jmsish.message.fields import (
-    AMQP_SEQUENCE,
-    AMQP_VALUE,
-    DATA,
-    DELIVERY_TIME,
-    JMS_ANNOTATIONS,
-    OCTET_STREAM,
-)
+from jmsish.message import BytesMessage, Message, TextMessage, body_to_message
+from jmsish.message.fields import AMQP_SEQUENCE, AMQP_VALUE, DATA, DELIVERY_TIME, JMS_ANNOTATIONS, OCTET_STREAM
 from jmsish.message.ids import id_from_text
 from jmsish.modes import DeliveryMode
-from jmsish.types import Long, Symbol
+from jmsish.types import Long, Symbol, UInt
 
-_UINT_MAX = 0xFFFFFFFF
+_TEXT_MESSAGE = TextMessage.type_code
 _NO_PREFIXES = ("", "")
 _MODES = {int(mode): mode for mode in DeliveryMode}
 
@@ -185,7 +178,7 @@ def _encode_properties(
         encode_timestamp(expiration) if expiration else NULL,
         encode_timestamp(timestamp) if timestamp else NULL,
         NULL if message._group_id is None else encode_string(message._group_id),
-        NULL if sequence is None else encode_uint(sequence & _UINT_MAX),
+        NULL if sequence is None else encode_uint(sequence & UInt.MAX),
         NULL if message._reply_to_group_id is None else encode_string(message._reply_to_group_id),
     ]
     while fields[-1] == NULL:
@@ -231,9 +224,6 @@ def encode_message(
     return b"".join(parts)
 
 
-_TEXT_MESSAGE = 5
-
-
 class MessageTemplate:
     """Encodes bodies for one producer configuration, caching everything that does not change between messages.
 
@@ -255,7 +245,7 @@ class MessageTemplate:
         self,
         destination: Destination,
         *,
-        prefixes: Prefixes = ("", ""),
+        prefixes: Prefixes = _NO_PREFIXES,
         delivery_mode: int = 2,
         priority: int = 4,
         ttl: int = 0,

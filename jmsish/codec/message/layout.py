@@ -20,12 +20,11 @@ from jmsish.codec.encoder import (
 )
 from jmsish.codec.message.sections import MESSAGE_ANNOTATIONS, PROPERTIES, Header, encode_header
 from jmsish.destination import Destination, Prefixes, wire_name
+from jmsish.message import BytesMessage
 from jmsish.message.fields import DESTINATION_TYPE, MESSAGE_TYPE, OCTET_STREAM, REPLY_TO_TYPE
 from jmsish.modes import DeliveryMode
+from jmsish.types import UInt
 
-BYTES_MESSAGE = 3
-
-_UINT_MAX = 0xFFFFFFFF
 pack_time = Struct(">q").pack
 
 
@@ -33,7 +32,7 @@ pack_time = Struct(">q").pack
 def encode_send_header(delivery_mode: int, priority: int, ttl: int) -> bytes:
     """Encode the header section. The TTL field is capped at 32 bits; the absolute expiry time has the full value."""
     return encode_header(
-        Header(delivery_mode == DeliveryMode.PERSISTENT, priority, min(ttl, _UINT_MAX) if ttl else None)
+        Header(delivery_mode == DeliveryMode.PERSISTENT, priority, min(ttl, UInt.MAX) if ttl else None)
     )
 
 
@@ -137,7 +136,7 @@ def _property_fields(
 ) -> list[_Field]:
     """Return the fields of the properties section, omitting trailing nulls."""
     reply_to = settings.reply_to
-    content_type = settings.content_type or (OCTET_STREAM if type_code == BYTES_MESSAGE else None)
+    content_type = settings.content_type or (OCTET_STREAM if type_code == BytesMessage.type_code else None)
     parts = [
         _Field.message_id(id_size, id_format) if id_size >= 0 else _NULL_FIELD,
         _NULL_FIELD if settings.user_id is None else _Field.fixed(encode_binary(settings.user_id.encode())),

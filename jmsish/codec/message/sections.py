@@ -38,6 +38,7 @@ from jmsish.message.fields import (
     GROUP_ID,
     GROUP_SEQUENCE,
     PROPERTY_COUNT,
+    SECTION_CODES,
 )
 from jmsish.types import UByte, UInt
 
@@ -47,18 +48,6 @@ MESSAGE_ANNOTATIONS = 0x72
 PROPERTIES = 0x73
 APPLICATION_PROPERTIES = 0x74
 FOOTER = 0x78
-
-_SYMBOLIC_DESCRIPTORS = {
-    "amqp:header:list": HEADER,
-    "amqp:delivery-annotations:map": DELIVERY_ANNOTATIONS,
-    "amqp:message-annotations:map": MESSAGE_ANNOTATIONS,
-    "amqp:properties:list": PROPERTIES,
-    "amqp:application-properties:map": APPLICATION_PROPERTIES,
-    "amqp:data:binary": DATA,
-    "amqp:amqp-sequence:list": AMQP_SEQUENCE,
-    "amqp:amqp-value:*": AMQP_VALUE,
-    "amqp:footer:map": FOOTER,
-}
 
 _NULL = 0x40
 # Some clients write null for an empty section. It is read as empty.
@@ -135,7 +124,7 @@ def section_at(buf: bytes, pos: int) -> tuple[int, int]:
             code, value_pos = buf[pos + 2], pos + 3
         else:
             descriptor, value_pos = decode(buf, pos + 1)
-            code = _SYMBOLIC_DESCRIPTORS.get(descriptor, 0) if isinstance(descriptor, str) else descriptor
+            code = SECTION_CODES.get(descriptor, 0) if isinstance(descriptor, str) else descriptor
     except IndexError:
         raise DecodeError("the message ends inside a descriptor", len(buf)) from None
     if not isinstance(code, int) or not HEADER <= code <= FOOTER:
@@ -515,12 +504,6 @@ def delivery_count_of(payload: bytes) -> int:
     """Return the header's count of previous failed deliveries."""
     header = split_header(payload)[0]
     return 0 if header is None else header[4]
-
-
-def is_expired(payload: bytes, now: int) -> bool:
-    """Return whether the absolute expiry time has passed at ``now``, in milliseconds since the epoch."""
-    expiry = property_at(payload, bare_offset(payload), ABSOLUTE_EXPIRY_TIME)
-    return isinstance(expiry, int) and 0 < expiry <= now
 
 
 _unpack_list8, _unpack_list32 = Struct(">BB").unpack_from, Struct(">II").unpack_from

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish.codec import decode, encode_described, encode_string
+from jmsish.codec import encode_described, encode_string
+from jmsish.codec.composites import encode_fields
 from jmsish.codec.encoder import Encoded
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.encoder import encode_message
-from jmsish.codec.message.sections import DELIVERY_ANNOTATIONS, MESSAGE_ANNOTATIONS, Header, encode_header, section_at
-from jmsish.codec.states import encode_fields
+from jmsish.codec.message.sections import DELIVERY_ANNOTATIONS, MESSAGE_ANNOTATIONS, Header, encode_header
 from jmsish.destination import wire_name
 from jmsish.message import Message, fields
 from jmsish.message.factory import message_from
@@ -29,8 +29,8 @@ def encode_snapshot(message: Message) -> bytes:
         properties = _keep_unchanged(properties, _properties(original), source.properties())
         before = _annotations(original)
         changed = {key: value for key, value in annotations.items() if before.get(key) != value}
-        annotations = {**_received_map(source, MESSAGE_ANNOTATIONS), **changed}
-        delivery_annotations = _received_map(source, DELIVERY_ANNOTATIONS)
+        annotations = {**source.raw_annotations(MESSAGE_ANNOTATIONS), **changed}
+        delivery_annotations = source.raw_annotations(DELIVERY_ANNOTATIONS)
     for index in (fields.CONTENT_TYPE, fields.CONTENT_ENCODING):
         if isinstance(properties[index], str):  # Encode as a symbol even if it is not ASCII, as Proton does.
             string = encode_string(properties[index])
@@ -42,17 +42,6 @@ def encode_snapshot(message: Message) -> bytes:
             parts.append(encode_described(code, encode_fields(section)))
     parts.append(encode_message(properties=properties, application_properties=message._properties, body=body))
     return b"".join(parts)
-
-
-def _received_map(source: ReceivedMessage, wanted: int) -> dict[Any, Any]:
-    """Decode an annotations section, including the numeric keys that the JMS view omits."""
-    pos = 0
-    while pos < source.bare:
-        code, pos = section_at(source.payload, pos)
-        value, pos = decode(source.payload, pos)
-        if code == wanted:
-            return value or {}
-    return {}
 
 
 def _keep_unchanged(current: list[Any], original: list[Any], received: list[Any]) -> list[Any]:

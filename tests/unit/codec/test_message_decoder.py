@@ -27,7 +27,6 @@ from jmsish.codec.message import (
     delivery_count_of,
     encode_header,
     encode_message,
-    is_expired,
     message_annotations_at,
     peek_properties,
     sections,
@@ -128,8 +127,8 @@ def test_delivery_annotations_are_not_forwarded() -> None:
     for payload in (DELIVERY_ANNOTATIONS + BARE, encode_header(Header()) + DELIVERY_ANNOTATIONS + BARE):
         header, rest = split_header(payload)
         assert payload[rest:] == BARE
-        assert ReceivedMessage(payload).delivery_annotations() == {"x-opt-d": 1}
-    assert ReceivedMessage(ANNOTATIONS + BARE).delivery_annotations() == {}
+        assert ReceivedMessage(payload).raw_annotations(0x71) == {"x-opt-d": 1}
+    assert ReceivedMessage(ANNOTATIONS + BARE).raw_annotations(0x71) == {}
 
 
 def test_empty_payload() -> None:
@@ -210,8 +209,8 @@ def test_arbitrary_bytes_raise_only_decode_errors(noise: bytes, at: int) -> None
     whole = encode_header(Header(True)) + ANNOTATIONS + BARE
     for payload in (noise, whole[:at] + noise + whole[at + len(noise) :]):
         for read in (
-            check_sections, split_header, bare_offset, delivery_count_of, lambda data: is_expired(data, 0),
-            lambda data: peek_properties(data, TO), lambda data: read_all(ReceivedMessage(data)), validate,
+            check_sections, split_header, bare_offset, delivery_count_of, lambda data: peek_properties(data, TO),
+            lambda data: read_all(ReceivedMessage(data)), validate,
         ):  # fmt: skip
             try:
                 read(payload)
@@ -259,7 +258,7 @@ def validate(data: bytes) -> None:
 
 
 def read_all(received: ReceivedMessage) -> None:
-    received.delivery_annotations()
+    received.raw_annotations(0x71)
     received.message_annotations()
     received.properties()
     received.application_properties()
@@ -342,15 +341,6 @@ def test_peek_reads_only_requested_fields() -> None:
     assert peek_properties(section(AMQP_VALUE, 1), TO) == (None,)
     # Corruption after the requested field goes unnoticed.
     assert peek_properties(b"\x00Ss\xc0\x09\x02\xa1\x02to\xff\xff\xff\xff", 0) == ("to",)
-
-
-@pytest.mark.parametrize(
-    ("expiry", "expired"),
-    [(None, False), ("soon", False), (Timestamp(0), False), (Timestamp(10), True), (Timestamp(11), False)],
-)
-def test_expiry_is_the_absolute_time(expiry: Any, expired: bool) -> None:
-    assert is_expired(section(0x73, [None] * 8 + [expiry]) + section(AMQP_VALUE, 1), 10) is expired
-    assert not is_expired(section(AMQP_VALUE, 1), 10)
 
 
 def test_equal_prefixes_are_cached() -> None:
