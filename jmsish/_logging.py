@@ -27,7 +27,8 @@ def _escape_record(record: logging.LogRecord) -> bool:
     except Exception:  # the handler reports formatting errors; a filter would raise them in the caller
         return True
     if _CONTROLS.search(message):
-        keep = "\n" if getattr(record, "multiline", False) else ""  # its creator has escaped the peer's text
+        # Code that logs with extra={"multiline": True} has already escaped the peer's text, so its own newlines stay.
+        keep = "\n" if getattr(record, "multiline", False) else ""
         record.msg, record.args = escape_controls(message, keep), ()
     if record.exc_info:
         traceback = logging.Formatter().formatException(record.exc_info)

@@ -1,4 +1,7 @@
-"""Reads text files and standard input in the encodings that editors, shells and spreadsheets produce."""
+"""Reads text files and standard input in the encodings that editors, shells and spreadsheets produce.
+
+Also parses TOML, with hints for characters that copying and pasting introduces.
+"""
 
 from __future__ import annotations
 
@@ -84,7 +87,7 @@ def read_lines(
         stream: The input.
         encoding: The encoding, or None to detect UTF-8, UTF-16 or UTF-32. A byte order mark overrides it.
         legacy: Whether detection falls back to Windows-1252.
-        on_legacy: Called once if it does, since that encoding is a guess.
+        on_legacy: Called once when detection falls back to Windows-1252, so that the caller can warn about the guess.
         max_length: Longest accepted line, in characters.
         translate_newlines: Whether CRLF and CR become LF.
 
@@ -120,12 +123,13 @@ def read_lines(
 
 
 def _choose_encoding(head: bytes, requested: str | None) -> str | None:
+    """Choose an encoding from the first bytes and the caller's request. Return None if neither decides it."""
     for mark, encoding in _BYTE_ORDER_MARKS.items():
         if head.startswith(mark):
             return encoding
     if requested is not None and codecs.lookup(requested).name != "utf-16":
         return requested
-    # In UTF-16 without a mark, every other byte of Latin text is zero. Other scripts show it at the first line feed.
+    # In UTF-16 without a mark, every other byte of Latin text is zero. In other scripts, a line feed has a zero.
     if re.match(rb"([^\0]\0){2}|([^\n]{2})+\n\0", head):
         return "utf-16-le"
     return "utf-16-be" if requested or re.match(rb"(\0[^\0]){2}", head) else None

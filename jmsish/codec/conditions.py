@@ -1,4 +1,4 @@
-"""AMQP error conditions (Part 2, 2.8.15 to 2.8.18) and the exceptions that carry them."""
+"""AMQP error conditions (Part 2, 2.8.15 to 2.8.18) and the exceptions that the codec and the engine raise."""
 
 from __future__ import annotations
 

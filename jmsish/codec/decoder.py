@@ -52,6 +52,7 @@ class DecodeError(ValueError):
 
 # Takes the buffer, the offset after the format code and the nesting depth. Returns the value and its end offset.
 _Decoder = Callable[[bytes, int, int], "tuple[Any, int]"]
+# Indexed by format code. Below, `wide` selects the variant of a type whose size and count take four bytes, not one.
 _Table = list[_Decoder]
 
 
@@ -84,7 +85,7 @@ def _constant(value: Any) -> _Decoder:
 
 
 def _fixed(layout: Struct, value_type: type | None) -> _Decoder:
-    """Build a decoder for a fixed-width number. It skips the constructor's range check, which cannot fail."""
+    """Build a decoder for a fixed-width number. It bypasses the range check of ``value_type``, which cannot fail."""
     unpack, width = layout.unpack_from, layout.size
     if value_type is None:
         return lambda buf, pos, depth: (unpack(buf, pos)[0], pos + width)
@@ -224,7 +225,7 @@ def _map(table: _Table, wide: bool) -> _Decoder:
 _CODES: set[int] = set()
 """All valid format codes."""
 
-# Elements of these codes take no bytes.
+# Values with these format codes (null, true, false, zero, the empty list) take no bytes in an array.
 _ZERO_WIDTH = frozenset({0x40, 0x41, 0x42, 0x43, 0x44, 0x45})
 
 

@@ -34,8 +34,8 @@ DEPTH_LIMIT = 64
 """Maximum nesting depth, for both encoding and decoding."""
 
 ZERO_WIDTH_LIMIT = 16
-"""Maximum length of an array of zero-width elements. Without it, a few bytes could decode to enough objects to
-exhaust memory.
+"""Maximum length of an array whose elements take no bytes, such as nulls. Without a limit, a few bytes could decode
+to enough objects to exhaust memory.
 """
 
 _SHORT = Struct(">h")
@@ -104,6 +104,7 @@ def encode_timestamp(value: int) -> bytes:
 
 
 def _variable(code8: int, data: bytes) -> bytes:
+    # `code8` is the format code with a one-byte size. Adding 0x10 gives the code with a four-byte size.
     size = len(data)
     if size <= 0xFF:
         return _pack_code_and_size(code8, size) + data
@@ -247,8 +248,8 @@ def _packed(pack: Callable[[Any], bytes]) -> Callable[[Any, int], bytes]:
     return lambda value, depth: pack(value)
 
 
-# Array elements share one constructor, so each type uses its widest form. Maps a format code to the code written and an
-# encoder that omits it. Text and binary are handled in _array_body.
+# Array elements share one constructor, so each type uses its widest form. For each format code, this gives the code of
+# that form and an encoder that writes an element without the code. Text and binary are handled in _array_body.
 _WIDE: Mapping[int, tuple[int, Callable[[Any, int], bytes]]] = {
     **dict.fromkeys((0x41, 0x42, 0x56), (0x56, _packed(lambda value: b"\x01" if value else b"\x00"))),
     **dict.fromkeys((0x43, 0x52, 0x70), (0x70, _packed(_UINT.pack))),

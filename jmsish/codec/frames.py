@@ -37,7 +37,7 @@ AMQP_FRAME = 0
 SASL_FRAME = 1
 
 MIN_MAX_FRAME_SIZE = 512
-"""The frame size that every peer must accept, and the limit until its open arrives (Part 2, 2.4.1)."""
+"""The frame size that every peer must accept, and the limit until the peer's open frame arrives (Part 2, 2.4.1)."""
 
 HEADER = Struct(">IBBH")
 _pack_header = HEADER.pack

@@ -1,6 +1,6 @@
 """Encodes and validates performatives (Part 2, 2.7).
 
-The ``encode_*`` functions return a frame body. The ``read_*`` functions take a decoded field list, and raise
+The ``encode_*`` functions return a frame body. The ``read_*`` functions convert a received field list, and raise
 :class:`~jmsish.codec.DecodeError` if a field has the wrong type or a mandatory one is missing.
 """
 
@@ -48,7 +48,7 @@ NAMES = {
 }  # fmt: skip
 
 SYMBOLS = {f"amqp:{name}:list": code for code, name in NAMES.items()}
-"""Symbolic descriptors mean the same as the numbers (Part 1, 1.5)."""
+"""The numeric descriptor of each performative, by its symbolic descriptor. A peer may send either (Part 1, 1.5)."""
 
 
 def performative_code(descriptor: Any) -> int:
@@ -114,7 +114,7 @@ class Attach:
 
 
 # A flow that only grants credit is written as seven full-width uints, which are quick to encode and to decode.
-_NO_OPTIONS = ((None, None, None, None), (None, False, None, None))
+_NO_OPTIONS = ((None, None, None, None), (None, False, None, None))  # available, drain, echo and properties
 _CREDIT_LIST = b"\xc0\x24\x07"
 _CREDIT_FORMAT = b"\x00\x53\x13" + _CREDIT_LIST + b"\x70%b" * 7
 _CREDIT_FIELDS = Struct(">3x" + "xI" * 7)

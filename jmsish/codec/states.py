@@ -169,7 +169,7 @@ class Received(DeliveryState):
 
 @dataclass(frozen=True, slots=True)
 class Declared(DeliveryState):
-    """The outcome of a declare: the transaction exists."""
+    """The outcome of a successful declare, with the ID of the new transaction."""
 
     txn_id: bytes
     encoded: bytes = _derived_field()
@@ -294,7 +294,10 @@ _STATE_CACHE_SIZE = 512
 
 
 def _match_txn_state(encoded: bytes) -> DeliveryState | None:
-    """Recognize the usual states of a new transaction. The guess holds only if it encodes to the same bytes."""
+    """Decode the common transaction states quickly, since each new transaction ID misses the cache.
+
+    Guess the state from a few bytes, and return None unless the guess encodes to exactly ``encoded``.
+    """
     if len(encoded) < 8:
         return None
     txn_id = encoded[8 : 8 + encoded[7]]

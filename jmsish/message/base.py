@@ -1,7 +1,7 @@
 """The Message base class and its mapping of properties.
 
-A received message decodes each header on first access. Its slot starts empty, so Python calls ``__getattr__``, which
-fills it. Creating a message is therefore cheap, and later reads are plain attribute lookups.
+A received message decodes each header on first access. The header's slot starts empty, so Python calls
+``__getattr__``, which fills it. Creating a message is therefore cheap, and later reads are plain attribute lookups.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _RESERVED_PROPERTIES: Mapping[str, tuple[str, str]] = {
 
 _ACK_TYPE = "JMS_AMQP_ACK_TYPE"
 
-# JMS_AMQP_TYPED_ENCODING describes the body. It is not listed, so that copying properties does not carry it over.
+# Iteration omits JMS_AMQP_TYPED_ENCODING: it describes the body, so copying properties must not carry it over.
 _LISTED_PROPERTIES = tuple(name for name in _RESERVED_PROPERTIES if name != "JMS_AMQP_TYPED_ENCODING")
 
 _READ_ONLY = "the properties of a received message are read-only; call clear_properties() first"
@@ -166,7 +166,7 @@ class Message:
     value as a string, and a string is parsed. Other conversions raise ``MessageFormatError``. A missing property
     reads as None for a string and False for a boolean, and raises ``NumberFormatError`` for a number.
 
-    The ``set_*_property`` methods fix the AMQP type. They raise ``TypeError`` for a value of another type,
+    The ``set_*_property`` methods choose the AMQP type. They raise ``TypeError`` for a value of another type,
     ``ValueError`` for one out of range, and the errors described under :class:`~jmsish.message.Properties`.
     """
 
@@ -210,10 +210,12 @@ class Message:
     connection option of the same name; others default to True."""
 
     _owner: Any
+    """The object through which the receiving session acknowledges the message and opens its body, or None."""
     _source: MessageSource | None
+    """The encoded form of a received message; None for a new one."""
     _body: Any
     _plain: bool
-    """Whether the encoder can use a cached layout: no optional header is set but the content type and reply-to."""
+    """Whether the encoder can use its fast path, which has no optional header except content type and reply-to."""
 
     def __init__(self) -> None:
         self._source = None
@@ -366,7 +368,7 @@ class Message:
         """
 
     def _read_body(self) -> tuple[int, Any]:
-        """Return the section code and value of the received body."""
+        """Return the section code (``DATA``, ``AMQP_SEQUENCE``, ``AMQP_VALUE`` or 0) and value of a received body."""
         if self._source is None:
             return 0, None
         try:
@@ -449,7 +451,7 @@ class Message:
     # -- acknowledgement -----------------------------------------------------------------------------------------------
 
     def acknowledge(self) -> Any:
-        """Acknowledge this message (INDIVIDUAL mode) or all that its session has received (CLIENT mode).
+        """Acknowledge this message (INDIVIDUAL mode) or every message that its session has received (CLIENT mode).
 
         The call has no effect in other modes. With ``jmsish.aio``, await the result.
 

@@ -155,7 +155,7 @@ class ObjectMessage(Message):
         """Load the pickle in the body, allowing only the given classes.
 
         The sender can put any state into an instance of an allowed class. Allow only plain data classes, and only
-        from senders that you trust that far.
+        if you trust the sender to choose their attribute values.
 
         Args:
             allow: The classes that the pickle may contain. Numbers, strings, bytes, lists, tuples, dicts and sets

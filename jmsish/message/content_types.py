@@ -21,7 +21,7 @@ _BYTE_ORDER_MARKS = {
 def charset_of(content_type: str | None, content_encoding: str | None = None) -> str | None:
     """Return the body's character set (UTF-8 by default), or None if it must be delivered as bytes.
 
-    That applies to a non-text type, a compressed body, and a character set that Python does not know.
+    The result is None for a non-text type, a compressed body, and a character set that Python does not know.
     """
     match = _MEDIA_TYPE.fullmatch(content_type or "")
     if match is None or is_compressed(content_encoding):

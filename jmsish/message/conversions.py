@@ -93,7 +93,7 @@ _JMS_TYPES: Mapping[type, str] = {
 
 
 def jms_type_of(value: Any) -> str | None:
-    """Return the value's row in the conversion table, or None if it has none."""
+    """Return the name of the value's JMS type, as in the module's table, or None if JMS has no such type."""
     jms_type = _JMS_TYPES.get(type(value))
     if jms_type is None and isinstance(value, int):
         if Int.MIN <= value <= Int.MAX and not isinstance(value, ULong):
@@ -157,7 +157,7 @@ def convert(value: Any, target: str, label: str) -> Any:
     """Read a stored value as the JMS type ``target``. ``label`` names the value in errors.
 
     Raises:
-        MessageFormatError: The table does not allow the conversion.
+        MessageFormatError: JMS does not allow the conversion.
         NumberFormatError: None or a non-numeric string is read as a number.
         TypeError: None is read as a char.
     """

@@ -1,6 +1,7 @@
 """Choose and build the message class for received data, a Python value or another library's message (JMS 3.12).
 
-Python has no common message base class, so foreign messages are recognised by their ``body`` and ``jms_*`` attributes.
+Python has no common message base class, so another library's message, which JMS calls a foreign message, is recognised
+by its ``body`` and ``jms_*`` attributes.
 """
 
 from __future__ import annotations
@@ -115,7 +116,7 @@ def message_from(
     message._plain = False
     message._default_destination = default_destination
     message._prefixes = prefixes
-    if not source.prefix.header.delivery_count:  # A worker reads it for every message, and a lazy read costs more.
+    if not source.prefix.header.delivery_count:  # Set eagerly: a Worker reads it for every message.
         message._delivery_count = 1
     # Without an absolute expiry time, the time to live counts from arrival (AMQP 3.2.1).
     if arrival and source.prefix.header.ttl and not message._expiration:
@@ -131,7 +132,7 @@ def decode_message(
 ) -> Message:
     """Build a message as :func:`message_from` does, but decode its properties and body immediately.
 
-    This detects a malformed message before the application gets it. ``source`` must already have been checked.
+    This detects a malformed message before the application gets it. ``source`` must have been validated.
 
     Raises:
         MessageFormatError: A section is malformed, or the body does not match the declared message type.

@@ -52,8 +52,10 @@ JMS_ANNOTATIONS = frozenset(
 """Annotations that mirror JMS headers. Forwarding a message regenerates them instead of copying them."""
 
 GROUP_PROPERTIES = frozenset({"JMSXGroupID", "JMSXGroupSeq", "JMS_AMQP_REPLY_TO_GROUP_ID"})
-"""Reserved names that fall back to an application property if their AMQP field is unset, because non-JMS clients
-set them that way. JMSXUserID must not: brokers authenticate only the field."""
+"""JMS properties that are sent as fields of the properties section, but are read from the application property of the
+same name if the field is unset, because non-JMS clients send them that way. JMSXUserID must not be among them: brokers
+verify only the user-id field.
+"""
 
 OCTET_STREAM = "application/octet-stream"
 JAVA_OBJECT = "application/x-java-serialized-object"
@@ -61,9 +63,9 @@ PICKLED = "application/x-python-serialize"
 
 
 class MessageSource(Protocol):
-    """An encoded message whose sections are decoded on demand.
+    """An encoded message whose sections are decoded on demand; see ``jmsish.codec.message.ReceivedMessage``.
 
-    The caller owns the returned values. Methods raise ``ValueError`` for malformed data.
+    The caller may modify the returned values. Methods raise ``ValueError`` for malformed data.
     """
 
     prefix: Any
@@ -72,7 +74,7 @@ class MessageSource(Protocol):
     text: str | None
     """The body, if it is a short string that has already been decoded."""
     has_application_properties: bool
-    """Valid only after the message has been checked."""
+    """Set only once the structure of the message has been validated."""
 
     def property(self, index: int) -> Any: ...
     def application_properties(self) -> dict[str, Any]: ...

@@ -61,7 +61,7 @@ def _parse_annotations(annotations: Mapping[str, Any]) -> JMSAnnotations:
 
 
 def jms_annotations(source: MessageSource) -> JMSAnnotations:
-    """Return the JMS annotations, parsing them once for all messages that share a prefix."""
+    """Return the JMS annotations, parsing them once for all messages that have the same header and annotations."""
     parsed: JMSAnnotations | None = source.prefix.jms_annotations
     if parsed is None:
         parsed = source.prefix.jms_annotations = _parse_annotations(source.prefix.annotations)
@@ -129,7 +129,11 @@ _read_timestamp = _field_reader(fields.CREATION_TIME, to_timestamp)
 def _resolve(
     address: str | None, type_code: int | None, default: Destination | None, prefixes: Prefixes
 ) -> Destination | None:
-    """Convert an address to a destination. The type comes from the annotation, the prefix, or else the consumer."""
+    """Convert an address to a destination.
+
+    Its type comes from the annotation (``type_code``), the broker's address prefix, or else the consumer's destination
+    (``default``).
+    """
     if not address:
         return None
     if type_code is None:

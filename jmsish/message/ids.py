@@ -65,7 +65,7 @@ def correlation_id_text(amqp_id: object) -> str | None:
 
 
 def id_from_text(text: str | None) -> Any:
-    """Return the AMQP ID for a JMS string. Raise MessageFormatError if the value does not match its type prefix."""
+    """Return the AMQP ID for a JMS string. Raise MessageFormatError if the text after a type prefix is invalid."""
     if text is None:
         return None
     match = _TYPE_PREFIX.match(text)

@@ -41,7 +41,7 @@ def load_pickle(data: bytes, allow: Iterable[type]) -> Any:
         return cls[name]
 
     def create_if_allowed(cls: Any) -> object:
-        """Apply the allowlist to jmsish's own classes, which are pickled by name."""
+        """Apply the allowlist to jmsish's own classes, whose pickles call ``_pickling.create`` with a class name."""
         instance = _pickling.create(cls)
         if type(instance) not in allowed.values():
             raise pickle.UnpicklingError(f"it refers to {cls}, which is not among the classes allowed")

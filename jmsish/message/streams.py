@@ -98,6 +98,7 @@ class StreamMessage(SequentialMessage):
         return items[self._position]
 
     def _peek(self) -> Any:
+        """Return the next value without advancing. Fail if ``read_bytes`` has read only part of it."""
         value = self._current()
         if self._item_offset >= 0:
             raise MessageFormatError(

@@ -82,7 +82,7 @@ def property_value(value: Any, name: str) -> Any:
 
 
 def item_value(value: Any, label: str, key: object) -> Any:
-    """Return the value to store in a map or stream, or raise MessageFormatError naming ``label`` and ``key``."""
+    """Return the value to store in a MapMessage or StreamMessage. Errors refer to it by ``label`` and ``key``."""
     hint = "expected a bool, int, float, str, bytes or None; send nested data with json= or in an ObjectMessage"
     return _check_scalar(value, label, key, _ITEM_TYPES, hint)
 

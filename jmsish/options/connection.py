@@ -90,7 +90,7 @@ class ConnectionOptions(ValidatedOptions):
     """
     reattach_idle_links: bool | None = option(None, optional(FLAG))
     """Whether to reattach a consumer or producer that the broker detached for being idle
-    (``amqp:link:detach-forced``). None enables this for brokers known to do so, such as Azure Service Bus.
+    (``amqp:link:detach-forced``). None enables this for brokers known to detach idle links, such as Azure Service Bus.
     """
     max_redeliveries: int | None = option(None, count(0, optional=True))
     """Number of redeliveries after which a consumer settles a message with ``redelivery_outcome`` instead of
@@ -141,7 +141,8 @@ class ConnectionOptions(ValidatedOptions):
     """Allowed SASL mechanisms, in order of preference. None allows all that suit the credentials."""
     cbs: bool = option(False, FLAG)
     """Whether to use the claims-based security of Azure Service Bus: connect anonymously, then send a token for each
-    address to ``$cbs``. It comes from ``token``, or is signed using the user name and password as key name and key."""
+    address to ``$cbs``. The ``token`` option supplies it; otherwise it is signed with the password as the shared access
+    key and the user name as the key's name."""
     token: Callable[[], Any] | None = option(None, CALLABLE, secret=True)
     """Function that returns an OAuth access token as a string. It is called on every connection attempt, and may be a
     coroutine function with ``jmsish.aio``. Keyword only."""
@@ -168,9 +169,9 @@ class ConnectionOptions(ValidatedOptions):
         """Return the number of messages that a consumer may prefetch.
 
         Args:
-            topic: Whether it consumes from a topic.
-            durable: Whether its topic subscription is durable.
-            browser: Whether it is a queue browser.
+            topic: Whether the consumer receives from a topic.
+            durable: Whether the topic subscription is durable.
+            browser: Whether the consumer is a queue browser.
             default: The value to use if no applicable prefetch option is set.
         """
         specific = self.queue_prefetch

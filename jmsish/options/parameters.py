@@ -18,17 +18,17 @@ _DELAY_MS = seconds(optional=False, per_second=1000)
 
 
 def _read_outcome(name: str, text: str) -> str:
-    """Qpid JMS accepts an outcome by name or by number."""
+    """Read an outcome by name or by number, as Qpid JMS does."""
     return OUTCOMES[int(text) - 1] if text in ("1", "2", "3", "4", "5") else text.lower()
 
 
 def _read_idle_timeout(name: str, text: str) -> Any:
-    """Qpid JMS disables the idle timeout for any value that is not positive."""
+    """Read milliseconds. As in Qpid JMS, any value that is not positive disables the idle timeout."""
     return max(_DELAY_MS.read(name, text), 0)
 
 
 def _read_socket_timeout(name: str, text: str) -> Any:
-    """Qpid JMS passes this timeout to Netty, where 0 means no limit."""
+    """Read milliseconds, where 0 means no limit, as it does for a socket in Qpid JMS."""
     return _TIMEOUT_MS.read(name, text) or None
 
 
@@ -143,7 +143,9 @@ QPID_UNSUPPORTED: Mapping[str, tuple[str | None, str]] = {
     "provider.*": (None, "it tunes Java threads; remove it"),
     "proxy.*": (None, "use jms.proxy=http://host:port"),
 }
-"""Other Qpid JMS options, by glob pattern: the default value, which is accepted, and the alternative to any other."""
+"""Unsupported Qpid JMS options, by glob pattern. Each has the one value that is accepted (its default in Qpid JMS, or
+None if no value is), and the advice that the error gives for any other value.
+"""
 
 _FIELDS = CONNECTION_FIELDS | FAILOVER_FIELDS
 _PARAMETERS = {

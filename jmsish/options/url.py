@@ -1,4 +1,4 @@
-"""Parse connection URLs into targets, keeping credentials out of error messages."""
+"""Parse a connection URL into a ``ConnectionTarget``, keeping credentials out of error messages."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _DEFAULT_PORTS = {"amqp": 5672, "amqps": 5671, "amqpws": 80, "amqpwss": 443}
 _SCHEMES = ("vm", *_DEFAULT_PORTS, "failover")
 _SECURE_SCHEMES = ("amqps", "amqpwss")
 _SCHEME_ALIASES = {"ws": "amqpws", "wss": "amqpwss", "amqp+nio": "amqp", "amqp+ssl": "amqps", "amqp+nio+ssl": "amqps"}
-# These usually name another protocol's port, so they are only suggestions.
+# URLs with these schemes usually point to a port of another protocol, so they are rejected with a suggestion.
 _SCHEME_HINTS = {"tcp": "amqp", "ssl": "amqps", "tls": "amqps", "sb": "amqps"}
 
 # SASL uses control characters as field separators, and UTF-8 cannot encode a surrogate.
@@ -167,6 +167,7 @@ def parse_url(
 
 
 def _take(values: dict[str, Any], names: Iterable[str]) -> dict[str, Any]:
+    """Remove the named entries from ``values`` and return them."""
     return {name: values.pop(name) for name in names if name in values}
 
 
@@ -302,6 +303,6 @@ class _Parser:
         return values
 
     def _unquote(self, url: str, text: str) -> str:
-        with suppress(UnicodeDecodeError):  # It holds the text, so it must not be chained.
+        with suppress(UnicodeDecodeError):  # The error holds the text, which may be secret, so do not chain it.
             return unquote(text, errors="strict")
         raise self._error(url, "a %XX sequence is not valid UTF-8; write a literal % as %25")

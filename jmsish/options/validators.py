@@ -1,4 +1,4 @@
-"""Validators that check an option's Python value and parse its URL form."""
+"""Validators that check an option's Python value and parse its URL form, and the base classes that apply them."""
 
 from __future__ import annotations
 
@@ -22,10 +22,12 @@ INVALID_HOST_CHARACTER = re.compile(r"[\s,;()\x00-\x1f\x7f\ud800-\udfff]")
 
 @dataclass(frozen=True)
 class Validator:
-    """``check`` validates and normalises a value; ``read`` parses URL text. Both take the option name first."""
+    """The rules for one type of option. Both functions take the option's name first, for error messages."""
 
     check: Callable[[str, Any], Any]
+    """Validates a Python value and returns it in normal form."""
     read: Callable[[str, str], Any] = lambda name, text: text
+    """Converts the text in a URL to a Python value. By default, the text is the value."""
 
 
 def option(default: Any, validator: Validator, *, secret: bool = False) -> Any:
@@ -85,7 +87,7 @@ def count(minimum: int, maximum: int = (1 << 31) - 1, *, optional: bool = False)
 
 
 def seconds(*, optional: bool, per_second: int = 1) -> Validator:
-    """Accept a duration, or None (no limit) if ``optional``. The URL form is divided by ``per_second``."""
+    """Accept a duration, or None (no limit) if ``optional``. ``per_second`` is 1000 if a URL gives milliseconds."""
 
     def check(name: str, value: Any) -> Any:
         if value is None and optional:
@@ -154,7 +156,7 @@ def _check_str(name: str, value: Any) -> str | None:
 
 
 def _check_text(name: str, value: Any) -> str | None:
-    # A later UnicodeEncodeError would carry the whole string, which may be a password.
+    # Reject surrogates now: a UnicodeEncodeError on connecting would carry the whole string, which may be a password.
     text = _check_str(name, value)
     if SURROGATE.search(text or ""):
         raise ValueError(f"{name} contains an unpaired surrogate")

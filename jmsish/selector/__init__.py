@@ -80,7 +80,7 @@ class Selector:
             message: A new or received message.
 
         Returns:
-            True if the expression is true, False if it is false or unknown.
+            True if the expression is true. False if it is false, or unknown because a value is missing (SQL NULL).
 
         Raises:
             MessageFormatError: The properties of a received message cannot be decoded.

@@ -1,6 +1,6 @@
-"""Compile a syntax tree into closures. Each takes a lookup function and returns a value, or None for unknown.
+"""Compile a syntax tree into closures. Each takes a function that looks up an identifier, and returns a value.
 
-::
+Conditions use SQL's three-valued logic. None stands for *unknown*, the result of comparing a missing (NULL) value::
 
     AND      true     false    unknown        OR       true     false    unknown        NOT
     true     true     false    unknown        true     true     true     true           true     false
@@ -114,7 +114,7 @@ def _signed(node: Signed) -> Value:
 
 
 def _arithmetic(node: Arithmetic) -> Value:
-    """The result is unknown if an operand is NULL or not a number, or on division by zero."""
+    """Compile arithmetic. The result is unknown if an operand is NULL or not a number, or on division by zero."""
     first = _value(node.first)
     steps = [(ARITHMETIC[operator], _value(operand)) for operator, operand in node.rest]
 
@@ -139,7 +139,7 @@ def _boolean_literal(node: Literal) -> Condition:
 
 
 def _boolean_identifier(node: Identifier) -> Condition:
-    """A bare identifier means ``identifier = TRUE``."""
+    """Compile an identifier that is used as a condition, which means ``identifier = TRUE``."""
     name = node.name
 
     def is_true(get: Lookup) -> bool | None:
@@ -209,7 +209,7 @@ def _compare_to_boolean(name: str, operator: str, literal: bool) -> Condition:
 
 
 def _between(node: Between) -> Condition:
-    """Evaluate ``low <= operand AND operand <= high``.
+    """Compile ``low <= operand AND operand <= high``.
 
     A non-numeric operand gives unknown rather than false. JMS 3.8.1.2 defines NOT BETWEEN as ``operand < low OR operand
     > high``, so the negation must not select it either.
@@ -231,7 +231,7 @@ def _between(node: Between) -> Condition:
 
 
 def _in_list(node: InList) -> Condition:
-    """The result is unknown unless the value is a string: JMS 3.8.1.2 defines IN and NOT IN only for strings."""
+    """Compile IN. The result is unknown for a non-string: JMS 3.8.1.2 defines IN and NOT IN only for strings."""
     name, values = node.name, node.values
 
     def in_list(get: Lookup) -> bool | None:
@@ -242,7 +242,7 @@ def _in_list(node: InList) -> Condition:
 
 
 def _like(node: Like) -> Condition:
-    """The result is unknown unless the value is a string, so NOT LIKE does not select other types either."""
+    """Compile LIKE. The result is unknown for a non-string, so NOT LIKE does not select other types either."""
     name, matches = node.name, like.compile_pattern(node.pattern, node.escape)
 
     def is_like(get: Lookup) -> bool | None:

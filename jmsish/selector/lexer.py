@@ -158,7 +158,7 @@ class _DepthTracker:
 LONG_SIZE = 1 << 64
 LONG_MAX = (1 << 63) - 1
 LONG_MIN_MAGNITUDE = 1 << 63
-"""Valid only after a minus sign, where it gives the smallest long."""
+"""The magnitude of the smallest long. As a literal, it is valid only after a minus sign."""
 
 # No digit can match in two ways. Otherwise a long number with an invalid last character would take quadratic time.
 _DECIMAL = r"(0|[1-9][0-9]*)[lL]?"
@@ -174,7 +174,7 @@ def parse_string(token: Token) -> str:
 
 
 def parse_number(token: Token) -> int | float:
-    """Return the value of a numeric literal. The parser checks the use of ``LONG_MIN_MAGNITUDE``."""
+    """Return the value of a numeric literal. The parser must check that 2**63 follows a minus sign."""
     lexeme = token.text
     if match := fullmatch(_DECIMAL, lexeme):
         # Twenty digits cannot fit in a long, and int() takes quadratic time on long input.

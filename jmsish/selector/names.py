@@ -39,7 +39,7 @@ def check_name(name: str, position: int) -> None:
 
 
 def look_up(message: Message, name: str) -> Any:
-    """Return a header or property, or None if it is absent. The JMS conversions do not apply in selectors."""
+    """Return a header or property, or None if it is absent. Selectors do not convert between JMS types."""
     read = HEADERS.get(name)
     value = message.properties.get(name) if read is None else read(message)
     return float(value) if isinstance(value, Decimal32) else value

@@ -2,7 +2,7 @@
 
 Conditions and arithmetic share one grammar, because an identifier or a parenthesised expression can be either.
 ``TreeBuilder`` checks operand types instead, and rejects expressions such as ``a AND 5`` or ``a > 'x'``. The LALR
-parser does not recurse.
+parser does not recurse, so deep nesting cannot overflow the stack.
 """
 
 from __future__ import annotations
@@ -58,6 +58,7 @@ def _check_number(node: Node, reason: str) -> None:
 
 
 def _check_long_range(node: Node) -> None:
+    """Reject the literal 2**63, which the lexer accepts only so that a minus sign can make it the smallest long."""
     if isinstance(node, Literal) and node.value == LONG_MIN_MAGNITUDE and not isinstance(node.value, float):
         raise ParseError(f"integer does not fit in 64 bits: the maximum is {LONG_MAX}", node.position)
 

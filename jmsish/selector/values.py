@@ -27,7 +27,7 @@ _CATEGORIES: Mapping[type, int] = {int: _NUMBER, float: _NUMBER, str: _STRING, b
 
 
 def is_number(value: Any) -> bool:
-    """Return whether a value is numeric. Fixed-width numbers are; booleans are not."""
+    """Return whether a value is numeric. That includes subclasses such as ``Long``, but not ``bool``."""
     value_type = value.__class__
     return value_type is int or value_type is float or (value_type is not bool and isinstance(value, (int, float)))
 

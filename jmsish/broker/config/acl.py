@@ -1,7 +1,8 @@
-"""Access control lists: the addresses that a group may use.
+"""Access control lists: the addresses that a user group may receive from or send to.
 
-A list holds literal addresses, where a trailing ``*`` matches any suffix, even an empty one. A pattern consists of
-words separated by ``.`` or ``/``, where ``*`` matches one word and ``#`` any number.
+A group lists them in one of two forms. A list (``sources``, ``targets``) holds literal addresses, where a trailing
+``*`` matches any suffix, even an empty one. A pattern (``source_pattern``, ``target_pattern``) consists of words
+separated by ``.`` or ``/``, where ``*`` matches one word and ``#`` any number.
 
 An entry may contain ``${user}`` once: anywhere in a list entry, or as the whole first or last word of a pattern. If
 the user name would introduce a wildcard, the entry matches nothing.
@@ -64,7 +65,7 @@ def _check_placeholders(text: str) -> None:
 
 
 def address_words(text: str) -> list[str]:
-    """Split into words, treating the slash after an exchange name as a dot."""
+    """Split an address into words at dots and slashes, so that ``exchange/a.b`` has three."""
     return words_of(text.replace("/", "."))
 
 

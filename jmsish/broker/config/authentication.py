@@ -13,11 +13,12 @@ from jmsish.sasl.scram import SCRAM_MECHANISMS
 AUTHENTICATION_KEYS: Final = ("users_file", "mechanisms", "allow_cleartext", "certificate_identity")
 MECHANISMS: Final = ("EXTERNAL", *TOKEN_MECHANISMS, *SCRAM_MECHANISMS, "PLAIN", "ANONYMOUS")
 
-
 COMMON_NAME: Final = "common-name"
 SUBJECT: Final = "subject"
 IDENTITIES: Final = (COMMON_NAME, SUBJECT, "email", "dns", "uri")
-"""The common name, the whole subject (RFC 4514), or the first subject alternative name of a type."""
+"""The values of ``certificate_identity``. A user is identified by the certificate's common name, its whole subject
+(RFC 4514), or its first subject alternative name of the given type.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +28,7 @@ class AuthenticationConfig:
     users_file: str = ""
     """The path of a file written by ``jmsish user``. It is reloaded when it changes."""
     mechanisms: tuple[str, ...] | None = None
-    """The mechanisms to offer, in order. None offers all that apply."""
+    """The mechanisms to offer, in order. None offers every mechanism that the users and the connection allow."""
     allow_cleartext: bool = False
     """Whether remote peers may send passwords and tokens without TLS."""
     certificate_identity: str = COMMON_NAME

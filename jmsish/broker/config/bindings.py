@@ -29,7 +29,7 @@ EXCHANGE: Final = "exchange"
 SELECTOR: Final = "x-filter-jms-selector"
 """The binding argument that holds a message selector."""
 EXCLUSIVE: Final = "qpid.exclusive-binding"
-"""The binding argument that replaces all other bindings with the same key, in a direct exchange."""
+"""The argument that makes a binding of a direct exchange replace all others with the same key."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +56,11 @@ class BindingOptions:
     """Parsed binding arguments. Equivalent arguments compare equal."""
 
     criteria: Criteria | None = None
-    """Set only for headers exchanges."""
+    """The header values that a message must have. Set only for headers exchanges."""
     selector: str | None = None
     exclusive: bool = False
     selects: Predicate | None = field(default=None, compare=False)
+    """``selector``, compiled into a test of an encoded message."""
 
 
 NO_OPTIONS: Final = BindingOptions()

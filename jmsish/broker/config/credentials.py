@@ -61,8 +61,9 @@ def scram_key(mechanism: str, password: str, *, iterations: int = DEFAULT_ITERAT
 class UserDirectory:
     """Verifies credentials without revealing which user names exist.
 
-    An unknown name must look like a wrong password, so it gets a decoy key derived from the name and a seed. Keys
-    for cleartext passwords are derived all at once, so that timing does not single out a user.
+    An unknown name must look like a wrong password, so it gets a decoy: a made-up SCRAM key whose salt is derived from
+    the name and ``seed``. The SCRAM keys of users with cleartext passwords are derived all at once, so that timing does
+    not single out a user.
 
     Decoy salts must be as stable as real ones: pass the previous ``seed`` when reloading users. After a restart, the
     seed is derived from the stored keys.
@@ -82,7 +83,8 @@ class UserDirectory:
         self._digests = {name: self._digest(user.password) for name, user in users.items() if user.password is not None}
         self._decoy_digest = self._digest("")
         self._names = {normalised: name for name in users if (normalised := _saslprep(name))}
-        self._salted = [user.keys for user in password_users if user.password is None]
+        # The keys of the users that have no cleartext password.
+        self._salted_only_keys = [user.keys for user in password_users if user.password is None]
         self._by_certificate = {user.certificate: name for name, user in users.items() if user.certificate is not None}
 
     def __bool__(self) -> bool:
@@ -91,7 +93,8 @@ class UserDirectory:
     def user_for_certificate(self, identity: str | None) -> str | None:
         """Map a certificate identity to a user name.
 
-        An unmapped identity is its own user name, unless that user requires a different certificate.
+        If no user has this ``certificate``, the identity itself is the user name. The result is None if the user of
+        that name requires a different certificate.
         """
         if identity is None:
             return None
@@ -99,9 +102,10 @@ class UserDirectory:
         return self._by_certificate.get(identity, identity if user is None or user.certificate is None else None)
 
     def check(self, username: str, password: str) -> str | None | Callable[[], str | None]:
-        """Check a PLAIN login. Return the user name, None, or a slow callable that returns either.
+        """Check a PLAIN login. Return the user name if it is valid, otherwise None.
 
-        Comparing with a salted key is slow. If any user needs that, every login does the same work.
+        Comparing a password with a salted key is slow. If any user has only salted keys, every login does that work,
+        and this method instead returns a function that does it and gives the result.
         """
         prepared = _saslprep(username)
         name = username if username in self.users else self._names.get(prepared)
@@ -110,7 +114,7 @@ class UserDirectory:
         password_matches = (
             hmac.compare_digest(digest or self._decoy_digest, self._digest(password)) and digest is not None
         )
-        if not self._salted:
+        if not self._salted_only_keys:
             return name if password_matches else None
         salted = user is not None and user.password is None and bool(user.keys)
         keys = user.keys if user is not None and salted else self._decoy_keys(username)
@@ -129,7 +133,7 @@ class UserDirectory:
         return partial(self._cache_keys, mechanism)
 
     def _cache_keys(self, mechanism: str) -> None:
-        """Cache the keys. Safe in any thread, because concurrent calls compute the same result."""
+        """Derive and cache every user's key. Safe in any thread: concurrent calls compute the same result."""
         self._keys[mechanism] = self._derive(mechanism)
 
     def find(self, mechanism: str, username: str) -> tuple[ScramKey, str | None]:
@@ -171,8 +175,8 @@ class UserDirectory:
         return hmac.digest(self._secret, (_saslprep(text) or text).encode("utf-8", "surrogatepass"), hashlib.sha256)
 
     def _decoy_keys(self, username: str) -> Mapping[str, ScramKey]:
-        """Pick real keys for a dummy comparison, always the same ones for a given name."""
-        return self._salted[self._stable_hash(username) % len(self._salted)]
+        """Pick another user's keys, only to make a login take as long as theirs. A name always gets the same keys."""
+        return self._salted_only_keys[self._stable_hash(username) % len(self._salted_only_keys)]
 
     @staticmethod
     def _matches(keys: Mapping[str, ScramKey], password: str) -> bool:

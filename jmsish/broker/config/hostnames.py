@@ -1,7 +1,8 @@
 """Maps the hostname in an open frame to a virtual host.
 
-In names and aliases, ``*`` matches one label and ``#`` any number. Labels are compared from the left: a literal wins
-over ``*``, which wins over ``#``. Case, a trailing dot and IDNA encoding make no difference.
+In a virtual host's name and aliases, ``*`` matches one dot-separated label and ``#`` any number. If several patterns
+match, their labels are compared from the left: a literal wins over ``*``, which wins over ``#``. Case, a trailing dot
+and IDNA encoding make no difference.
 """
 
 from __future__ import annotations
@@ -99,4 +100,5 @@ def _normalise_hostname(name: str) -> str:
 
 
 def _rank(pattern: str) -> tuple[int, ...]:
+    """Return a sort key that puts the most specific pattern first. A pattern that ends loses to one that goes on."""
     return (*(_RANKS.get(word, 0) for word in words_of(pattern)), _END)

@@ -30,10 +30,10 @@ class LimitsConfig:
     stall_timeout: float = 60.0
     """Seconds that a peer may leave pending output unread before it is disconnected."""
     max_opening: int = 4096
-    """Limit on connections that have not yet opened.
+    """Limit on connections that have not yet sent their open frame.
 
-    Beyond it, the host with the most such connections loses its oldest one; legitimate clients open within
-    milliseconds.
+    Beyond the limit, the host with the most such connections loses its oldest one. That rarely affects legitimate
+    clients, which open within milliseconds.
     """
     max_opening_per_host: int = 2048
     """Unopened connections per host. Further ones are closed immediately."""
@@ -41,10 +41,10 @@ class LimitsConfig:
     """Links per connection. Each uses about 4 KiB."""
     max_unsettled: int = 100_000
     """Unsettled deliveries per session, each using 0.5 KiB plus its message. At the limit the broker stops sending.
-    A peer that exceeds it as a sender (rcv-settle-mode second) loses the session.
+    If a sender leaves more than this unsettled (rcv-settle-mode second), the broker ends the session.
     """
     max_unfinished: int = 1 << 28
-    """Bytes of partially received messages per connection, not counting the largest."""
+    """Bytes of partially received messages per connection, not counting the largest such message."""
     max_transactions: int = 1_000
     """Open transactions per connection."""
     max_frame_size: int = 1 << 17
@@ -57,7 +57,7 @@ class LimitsConfig:
     """Bytes that messages may occupy in the whole broker. None means a third of what the process may use."""
 
     def engine_limits(self) -> Limits:
-        """Return the limits for the engine, which also counts rejected links until they are detached."""
+        """Return the engine's limits. Its link limit is doubled, because it counts rejected links until they detach."""
         links = 2 * self.max_links if self.max_links else MAX_UINT
         return Limits(frame_timeout=self.frame_timeout or None, max_links=links, max_unfinished=self.max_unfinished)
 

@@ -22,7 +22,9 @@ ON_OVERSIZE: Final = ("connection", "link")
 MAX_ULONG: Final = (1 << 64) - 1
 """max-message-size is a ulong (AMQP 1.0, 2.7.3)."""
 MAX_TRANSACTION_SIZE: Final = 100_000
-"""Bounds a transaction's memory and the time its discharge blocks other work (about 50 ms at this size)."""
+"""The default limit on sends plus acknowledgements in one transaction. It bounds the memory used and the time for which
+a commit or rollback blocks other work (about 50 ms at this size).
+"""
 
 
 def read_policy(table: ConfigTable) -> dict[str, Any]:

@@ -69,8 +69,9 @@ class ConfigTable:
 
     def __init__(self, value: object, location: str, errors: ErrorCollector, name: str | None = None) -> None:
         self.location = location
+        """How errors refer to the table, such as ``[queues.orders]``."""
         self.name = name
-        """The last part of the header, if the user chose it, as in ``[queues.NAME]``."""
+        """The NAME of a table such as ``[queues.NAME]``; None for a table with a fixed name."""
         self.errors = errors
         self.values: Mapping[str, Any] = {}
         if not isinstance(value, Mapping):
@@ -186,6 +187,6 @@ class ConfigTable:
 
 
 def _describe(key: str, value: object) -> str:
-    """Show a value in an error, or only its type if it may hold a secret, as a misplaced table of users does."""
+    """Format a value for an error. Show only its type if it may hold a secret; a table may be a misplaced user."""
     may_be_secret = key in ("url", "key", "key_password") or isinstance(value, (Mapping, bytes))
     return type(value).__name__ if may_be_secret else repr(value)

@@ -1,4 +1,4 @@
-"""Parses and matches the IP addresses, ranges and networks from which a group may connect."""
+"""Parses the IP addresses of peers, and matches them against the ``remote_hosts`` of a user group."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ IN_PROCESS_HOST: Final = "127.0.0.1"
 
 Address = IPv4Address | IPv6Address
 Range = tuple[int, int, int]
-"""IP version, first and last address."""
+"""The IP version, then the first and last address as integers."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class RemoteHosts:
         return cls(entries, tuple(ranges), ANY_HOST in entries)
 
     def __contains__(self, host: str) -> bool:
-        """Test a host. One that is not an IP address matches only ``*``."""
+        """Return whether a host is allowed. A host that is not an IP address is allowed only by ``*``."""
         if self.everywhere:
             return True
         address = parse_ip(host)

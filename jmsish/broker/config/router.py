@@ -29,7 +29,7 @@ class RouterConfig:
 
     @property
     def is_router(self) -> bool:
-        """Whether the node forwards messages instead of holding queues."""
+        """Whether this broker is a router, which forwards messages instead of holding queues."""
         return self.mode != "standalone"
 
 
@@ -45,14 +45,14 @@ class ConnectorConfig:
 
 @dataclass(frozen=True, slots=True)
 class LinkRouteConfig:
-    """Links whose address begins with ``prefix`` go to the broker of a connector."""
+    """A rule that relays links whose address begins with ``prefix`` to the broker that ``connector`` leads to."""
 
     prefix: str
     connector: str
 
 
 def read_router(config: ConfigTable) -> RouterConfig:
-    """Parse the ``[router]`` section. Without it, the node is a standalone broker."""
+    """Parse the ``[router]`` section. Without it, the broker is standalone."""
     if "router" not in config:
         return RouterConfig("", "standalone")
     table = config.subtable("router")
@@ -68,7 +68,7 @@ def read_router(config: ConfigTable) -> RouterConfig:
 
 
 def router_id_error(router_id: str) -> str | None:
-    """Return the requirement that an id violates, or None. Slashes are reserved for ``router/connector``."""
+    """Return the requirement that an id violates, or None. A slash is reserved to join an id and a connector name."""
     if len(router_id.encode("utf-8", "replace")) > ID_LIMIT:
         return f"a name of at most {ID_LIMIT} bytes"
     if not router_id.isprintable() or "/" in router_id:
@@ -97,7 +97,7 @@ def read_connectors(config: ConfigTable, router: RouterConfig) -> tuple[Connecto
 
 
 def connector_name_error(name: str) -> str | None:
-    """Return why a connector name is invalid, or None. Link routes advertise the name to other routers."""
+    """Return why a connector name is invalid, or None. It is limited because link routes send it to other routers."""
     if not name or not name.isprintable():
         return f"name must be a non-empty string without control characters, not {name!r}"
     if len(name.encode("utf-8", "replace")) > NAME_LIMIT:
@@ -140,7 +140,7 @@ def redact_url(url: str) -> str:
 
 
 def check_listener_role(table: ConfigTable, role: str, router: RouterConfig) -> None:
-    """Record an error unless this node may have a listener with the role."""
+    """Record an error unless the router's mode allows a listener with the role."""
     if role != "normal" and router.mode != "interior":
         table.errors.add(f"{table.location} role {role!r} requires an interior router")
 

@@ -62,7 +62,8 @@ class ExchangeOptions(TypedDict, total=False):
 def _accept_max_bytes(cls: type[_T]) -> type[_T]:
     """Add the constructor keyword ``max_bytes``, which overrides ``max_octets``.
 
-    A second field would not do: ``dataclasses.replace`` would pass its stale value along with the new one.
+    It cannot be a second field: ``dataclasses.replace`` would then pass the old value under one name and the new value
+    under the other.
     """
     init = cls.__init__
 
@@ -190,7 +191,7 @@ class ExchangeSettings:
     """The settings of an exchange.
 
     Attributes:
-        durable: Keep the exchange and its bindings across restarts, as for queues.
+        durable: Keep the exchange and its bindings across restarts. This needs a store.
         auto_delete: Delete the exchange when its last binding and producer are gone.
         alternate: The exchange that receives messages that reach no queue.
         unroutable: The outcome of a message that reaches no queue: ``"discard"``, ``"reject"`` or ``"release"``. By
@@ -226,7 +227,7 @@ class ExchangeSettings:
         Args:
             settings: Values by setting name.
             where: A description of the exchange for error messages.
-            before: Supplies the omitted values; None uses the defaults.
+            before: The previous settings, which supply the omitted values. None uses the defaults.
 
         Returns:
             The combined settings.
@@ -269,7 +270,7 @@ EXCHANGE_SETTING_NAMES = tuple(field.name for field in fields(ExchangeSettings))
 
 
 DEFAULT: Final = "$default"
-"""The name of the fallback virtual host and of the fallback group."""
+"""The name of the virtual host for unmatched hostnames, and of the group for users that no group lists."""
 WILDCARD: Final = "*"
 """In a group's ``users``, matches every user that no group lists by name."""
 MAX_CONNECTIONS: Final = 65_535
@@ -280,7 +281,7 @@ PERMISSION_KEYS: Final = ("may_create", "may_delete", "may_bind", "may_freeze", 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupSettings:
-    """The members, allowed hosts, limits and permissions of a user group."""
+    """A ``[vhosts.NAME.groups.NAME]`` table: the members, allowed hosts, limits and permissions of a user group."""
 
     users: tuple[str, ...] = ()
     remote_hosts: RemoteHosts = RemoteHosts()
@@ -303,7 +304,7 @@ class GroupSettings:
     may_freeze: bool = True
     may_purge: bool = True
     may_manage: bool | None = None
-    """None allows management only if the address lists include the management node."""
+    """None allows basic management if ``sources`` and ``targets`` include ``$management``; policy changes need True."""
 
     def to_mapping(self) -> dict[str, Any]:
         """Return the settings in configuration format."""
@@ -329,7 +330,9 @@ OPEN_GROUP: Final = GroupSettings(
 )
 """A group without restrictions."""
 IMPLICIT_GROUP: Final = replace(OPEN_GROUP, may_manage=None)
-"""The group of allowed unknown users if none is configured. It may do anything but administer."""
+"""The ``$default`` group of a virtual host that sets ``allow_unknown_user`` without configuring that group. It may do
+everything except the management operations that need ``may_manage = true``, such as changing the policy.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -347,8 +350,8 @@ class VhostSettings:
     def group_of(self, user: str) -> str | None:
         """Return the name of the user's group, or None.
 
-        A group that lists the user comes first, then the ``*`` group, then ``$default`` if unknown users are
-        allowed.
+        A group that lists the user comes first, then the group that lists ``*``, then ``$default`` if
+        ``allow_unknown_user`` is set.
         """
         wildcard_group = None
         for name, group in self.groups.items():

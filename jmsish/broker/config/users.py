@@ -81,7 +81,7 @@ def _read_user(table: ConfigTable) -> User:
 
 
 ITERATIONS: Final = 65_536
-"""Makes each offline password guess, and each login, take 0.03 to 0.1 s."""
+"""The PBKDF2 iteration count of new keys. It makes each offline password guess, and each login, take 0.03 to 0.1 s."""
 
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 

@@ -29,7 +29,10 @@ from jmsish.message.fields import AMQP_VALUE, CREATION_TIME, DATA, MESSAGE_ID, P
 
 
 class Prefix:
-    """The decoded header and message annotations, shared by messages in which they are byte-for-byte equal."""
+    """The decoded header and message annotations that precede the bare message.
+
+    Messages in which these sections are byte-for-byte equal share one instance.
+    """
 
     __slots__ = ("annotations", "has_header", "header", "jms_annotations")
 
@@ -39,18 +42,20 @@ class Prefix:
         self.annotations = annotations
         """Shared between messages: do not modify."""
         self.jms_annotations: Any = None
-        """Cache for the message layer's interpretation of the annotations."""
+        """The result of ``jmsish.message.headers.jms_annotations``, which caches it here."""
 
 
 _SharedParse = tuple[int, Prefix, dict[int, str | None]]
-"""The bare message's offset, the prefix and the strings read so far, shared by matching messages (`prefix_cache`)."""
+"""What messages that match one ``PrefixPattern`` share: the offset of the bare message, the prefix, and the string
+fields of the properties section that have been read so far.
+"""
 
 _PREFIX_CACHE: dict[bytes, Prefix] = {}
 _PREFIX_CACHE_SIZE = 512
 _PREFIX_SIZE_LIMIT = 512
 _BODY_DESCRIPTORS = (b"\x00Su", b"\x00Sv", b"\x00Sw")
 _PROPERTY_MAPS = (b"\x00St\xc1", b"\x00St\xd1")
-# The start of a string or data body, and the number of bytes before its content.
+# A "simple body" is one string or one data section. This maps its first bytes to the offset of its content.
 _SIMPLE_BODIES = {b"\x00Sw\xa1": 5, b"\x00Sw\xb1": 8, b"\x00Su\xa0": 5, b"\x00Su\xb0": 8}
 
 
@@ -83,8 +88,11 @@ class ReceivedMessage:
         "text",
     )
 
+    bare: int
+    """The offset of the bare message: the properties, application properties and body."""
     prefix: Prefix
     text: str | None
+    """The body, if it is a short string that was decoded during validation."""
 
     def __init__(self, payload: bytes, shared: _SharedParse | None = None) -> None:
         self.payload = payload
@@ -135,7 +143,7 @@ class ReceivedMessage:
                 return
             end = offset_after(payload, APPLICATION_PROPERTIES, pos)
             self.has_application_properties = end > pos
-            # Leave anything but a compact body descriptor to body_offset().
+            # If the next descriptor is not a three-byte body descriptor, body_offset() finds the body later.
             self._body_offset = end if payload.startswith(_BODY_DESCRIPTORS, end) else -1
 
     def _match_simple_body(self, pos: int) -> bool:
@@ -310,13 +318,13 @@ class ReceivedMessage:
 
 
 class Reader:
-    """Validates the messages of one link, using the prefix cache to skip repeated work."""
+    """Validates the messages of one link, skipping the sections that repeat an earlier message (``prefix_cache``)."""
 
-    __slots__ = ("_credit", "_pattern")
+    __slots__ = ("_budget", "_pattern")
 
     def __init__(self) -> None:
         self._pattern: PrefixPattern | None = None
-        self._credit = PATTERN_COST
+        self._budget = PATTERN_COST
 
     def read(self, payload: bytes) -> tuple[ReceivedMessage, int | None]:  # hot path
         """Return the validated message and its absolute expiry time, if any."""
@@ -339,8 +347,8 @@ class Reader:
                 except (IndexError, UnicodeDecodeError, DecodeError):
                     pass  # The full parse below reorders the sections or reports the error.
                 else:
-                    if self._credit < MAX_CREDIT:
-                        self._credit += 1
+                    if self._budget < MAX_CREDIT:
+                        self._budget += 1
                     return received, None
         try:
             received = ReceivedMessage(payload)
@@ -349,8 +357,8 @@ class Reader:
             # Proton and Qpid JMS accept sections in any order. Duplicates are ambiguous and still fail.
             received = ReceivedMessage(sort_sections(payload))
             return received, received.check()
-        self._credit += 1
-        if self._credit > PATTERN_COST and expiry is None:
-            self._credit -= PATTERN_COST
+        self._budget += 1
+        if self._budget > PATTERN_COST and expiry is None:
+            self._budget -= PATTERN_COST
             self._pattern = build_pattern(payload, received.bare, (received.bare, received.prefix, {})) or pattern
         return received, expiry

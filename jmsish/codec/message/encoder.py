@@ -67,8 +67,8 @@ def encode_for_send(
     """Encode a message and set the headers that JMS assigns on send.
 
     Times are milliseconds since the epoch and ``ttl`` is in milliseconds; 0 means unset. ``timestamp`` is 0 and
-    ``message_id`` None if the producer disables them. ``delay_annotation`` is the broker's replacement for
-    ``x-opt-delivery-time``. An unmodified received body is forwarded without re-encoding.
+    ``message_id`` None if the producer disables them. ``delay_annotation`` names the annotation that this broker
+    expects instead of ``x-opt-delivery-time``. An unmodified received body is forwarded without re-encoding.
 
     Raises:
         ValueError: A value cannot be encoded. The message is left unchanged.
@@ -78,7 +78,7 @@ def encode_for_send(
         id_bytes = b"" if message_id is None else message_id.encode()
         id_size = -1 if message_id is None else len(id_bytes)
         content_type, reply_to = message._content_type, message._reply_to
-        # Names instead of destinations, because a temporary destination would keep its connection alive.
+        # The key holds names, because a cached temporary destination would keep its connection alive.
         key = (
             message.type_code, id_size, not timestamp, destination.name, destination.kind_byte, prefixes, delivery_mode,
             priority, ttl, jmsx_user_id, content_type, reply_to and (reply_to.name, reply_to.kind_byte),
@@ -228,6 +228,7 @@ class MessageTemplate:
     """Encodes bodies for one producer configuration, caching everything that does not change between messages.
 
     A message ID is ``id_prefix`` followed by the caller's sequence number. If ``id_prefix`` is None, there is no ID.
+    ``stamped`` selects whether messages have a timestamp.
     """
 
     __slots__ = (

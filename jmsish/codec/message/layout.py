@@ -82,7 +82,11 @@ class Layout:
     def __init__(
         self, type_code: int, settings: SendSettings, id_size: int, stamped: bool, id_format: bytes = b"%b"
     ) -> None:
-        """``id_size`` is the ID's length in bytes, or -1 for no ID. ``id_format`` is its placeholder."""
+        """Build the format for messages whose JMS type annotation is ``type_code``.
+
+        ``id_size`` is the message ID's length in bytes, or -1 for no ID, and ``id_format`` is its placeholder.
+        ``stamped`` selects whether the messages have a timestamp.
+        """
         self._has_id = id_size >= 0
         self._stamped = stamped
         self._ttl = settings.ttl
@@ -108,7 +112,7 @@ class Layout:
 
 
 class _Field(NamedTuple):
-    """One field of the properties section: its format and its encoded size."""
+    """One field of the properties section: its %-format, and its size in bytes once the format is filled in."""
 
     format: bytes
     size: int

@@ -1,8 +1,8 @@
 """Skip parsing a message whose leading sections match those of an earlier message on the link.
 
 A producer usually repeats the same header, annotations and properties, apart from the message ID and creation time.
-If all the other bytes are equal, the earlier parse result applies. The comparison is exact: any other difference,
-even in the length of the ID, causes a full parse.
+A *pattern* records those repeated bytes. If a message matches it, the earlier parse result applies. The comparison
+is exact: any other difference, even in the length of the ID, causes a full parse.
 """
 
 from __future__ import annotations
@@ -16,9 +16,11 @@ from jmsish.message.fields import ABSOLUTE_EXPIRY_TIME, CREATION_TIME, MESSAGE_I
 SHORT_TEXT = b"\x00Sw\xa1"
 """The start of an amqp-value section that holds a string of fewer than 256 bytes."""
 PATTERN_COST = 16
-"""Building a pattern costs as much as parsing several messages. Each message earns one credit; a pattern costs this."""
+"""Building a pattern takes as long as parsing several messages, so each link has a budget for it. Every message adds 1
+to the budget, and building a pattern subtracts this amount.
+"""
 MAX_CREDIT = 64
-"""The most credit that a link can accumulate."""
+"""The budget stops growing at this value while messages match the pattern."""
 _MAX_PATTERN_BYTES = 1024
 
 
@@ -45,7 +47,10 @@ class PrefixPattern(NamedTuple):
 
 
 def build_pattern(payload: bytes, bare: int, result: Any) -> PrefixPattern | None:
-    """Build the pattern of a valid message. Return None if it is too large or unlikely to recur."""
+    """Build the pattern of a valid message whose properties section is at offset ``bare``.
+
+    Return None if the pattern would be too large or is unlikely to recur.
+    """
     try:
         return _build_pattern(payload, bare, result)
     except (IndexError, struct_error):

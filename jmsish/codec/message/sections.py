@@ -74,7 +74,8 @@ FOLLOWERS: dict[int, frozenset[int]] = {
 # A body is one or more data sections, one or more sequences, or a single value.
 FOLLOWERS |= {DATA: frozenset((DATA, FOOTER)), AMQP_SEQUENCE: frozenset((AMQP_SEQUENCE, FOOTER))}
 FOLLOWERS |= {AMQP_VALUE: frozenset((FOOTER,)), 0: frozenset(range(HEADER, FOOTER + 1))}
-# A footer may precede the body, as rhea writes it. Only the body can follow, so it cannot hide a second user-id.
+# The rhea client writes the footer before the body. Only the body may follow such a footer, so that a sender cannot
+# use one to slip in a second properties section with an unchecked user-id.
 _EARLY_FOOTER = -1
 FOLLOWERS[_EARLY_FOOTER] = frozenset((DATA, AMQP_SEQUENCE, AMQP_VALUE))
 
@@ -163,7 +164,7 @@ def sort_sections(payload: bytes) -> bytes:
 def check_sections(payload: bytes, pos: int = 0, last: int = 0, limit: int = maxsize) -> None:
     """Raise DecodeError unless the sections have a valid order, type and size. Their contents are not checked.
 
-    Checking starts at ``pos``, just after section ``last``, and allows up to ``limit`` sections.
+    Checking starts at ``pos``, just after the section with code ``last``, and allows up to ``limit`` sections.
     """
     size = len(payload)
     count = 0
@@ -251,6 +252,7 @@ def split_header(payload: bytes) -> tuple[Header | None, int]:
 
 
 def _split_long_header(payload: bytes) -> tuple[Header | None, int]:
+    """Handle a message that has no header, or whose header has a descriptor longer than three bytes."""
     if not payload:
         return None, 0
     code, value_pos = section_at(payload, 0)
@@ -305,7 +307,10 @@ def _header_with_count(header: Header, delivery_count: int) -> bytes:
 
 
 def with_annotations(payload: bytes, rest_offset: int, annotations: dict[str, Any]) -> bytes:
-    """Return the payload from ``rest_offset`` on, with the given message annotations added or replaced."""
+    """Return the message without its header, with the given message annotations added or replaced.
+
+    ``rest_offset`` comes from :func:`split_header`.
+    """
     existing, bare = message_annotations_at(payload, rest_offset)
     merged = {encode_symbolic(key): encode(value) for key, value in {**existing, **annotations}.items()}
     parts = [part for pair in merged.items() for part in pair]
@@ -313,7 +318,7 @@ def with_annotations(payload: bytes, rest_offset: int, annotations: dict[str, An
 
 
 def encode_symbolic(name: str) -> bytes:
-    """Encode a name as a symbol. A non-ASCII name was received as a string and remains one."""
+    """Encode a name as a symbol, or as a string if it is not ASCII, which can happen in a forwarded message."""
     return encode_symbol(name) if name.isascii() else encode_string(name)
 
 
@@ -430,7 +435,8 @@ def property_at(payload: bytes, bare: int, index: int) -> Any:
 def check_order(payload: bytes, bare: int) -> None:
     """Raise DecodeError if the bare message has a duplicate or misplaced section.
 
-    A user-id check depends on this: a receiver might otherwise read a later properties section than the one checked.
+    The broker must call this when it verifies a user-id. Otherwise a sender could add a second properties section, and
+    a receiver might read that one instead.
     """
     pos, last = bare, MESSAGE_ANNOTATIONS
     try:

@@ -1,6 +1,6 @@
 """Evaluate selectors on encoded messages, decoding only the values that the selector uses.
 
-A JMS name refers to the header, a field of the properties section, or an application property.
+An identifier in a selector refers to the header section, a field of the properties section, or an application property.
 """
 
 from __future__ import annotations
@@ -177,6 +177,7 @@ def property_scanner(names: frozenset[str]) -> Callable[[bytes], dict[str, Any]]
 
 
 def _decode_operand(payload: bytes, pos: int) -> tuple[Any, int]:
+    """Decode a property value for a selector, which compares decimals as floats."""
     value, end = decode_plain(payload, pos)
     return float(value) if isinstance(value, Decimal32) else value, end
 
