@@ -10,6 +10,7 @@ from jmsish.codec.decoder import DecodeError, decode
 from jmsish.codec.message.prefix_cache import MAX_CREDIT, PATTERN_COST, PrefixPattern, build_pattern
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
+    DELIVERY_ANNOTATIONS,
     FOOTER,
     NO_HEADER,
     PROPERTIES,
@@ -164,6 +165,9 @@ class ReceivedMessage:
     def header(self) -> Header:
         """Return the header, with AMQP defaults for missing fields."""
         return self.prefix.header
+
+    def delivery_annotations(self) -> dict[Any, Any]:
+        return self.raw_annotations(DELIVERY_ANNOTATIONS)
 
     def raw_annotations(self, section: int) -> dict[Any, Any]:
         """Return the delivery or message annotations, by section code, including any numeric keys."""

@@ -30,7 +30,7 @@ def encode_snapshot(message: Message) -> bytes:
         before = _annotations(original)
         changed = {key: value for key, value in annotations.items() if before.get(key) != value}
         annotations = {**source.raw_annotations(MESSAGE_ANNOTATIONS), **changed}
-        delivery_annotations = source.raw_annotations(DELIVERY_ANNOTATIONS)
+        delivery_annotations = source.delivery_annotations()
     for index in (fields.CONTENT_TYPE, fields.CONTENT_ENCODING):
         if isinstance(properties[index], str):  # Encode as a symbol even if it is not ASCII, as Proton does.
             string = encode_string(properties[index])

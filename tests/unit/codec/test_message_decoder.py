@@ -127,8 +127,8 @@ def test_delivery_annotations_are_not_forwarded() -> None:
     for payload in (DELIVERY_ANNOTATIONS + BARE, encode_header(Header()) + DELIVERY_ANNOTATIONS + BARE):
         header, rest = split_header(payload)
         assert payload[rest:] == BARE
-        assert ReceivedMessage(payload).raw_annotations(0x71) == {"x-opt-d": 1}
-    assert ReceivedMessage(ANNOTATIONS + BARE).raw_annotations(0x71) == {}
+        assert ReceivedMessage(payload).delivery_annotations() == {"x-opt-d": 1}
+    assert ReceivedMessage(ANNOTATIONS + BARE).delivery_annotations() == {}
 
 
 def test_empty_payload() -> None:
@@ -258,7 +258,7 @@ def validate(data: bytes) -> None:
 
 
 def read_all(received: ReceivedMessage) -> None:
-    received.raw_annotations(0x71)
+    received.delivery_annotations()
     received.message_annotations()
     received.properties()
     received.application_properties()

@@ -266,7 +266,7 @@ def test_forwarding_preserves_encoded_body_and_properties() -> None:
         "ID:new", None, "new", "kind", "back", "corr", "text/plain; charset=latin-1", "identity", None, NOW, "group", 5,
         "reply-group",
     ]  # fmt: skip
-    assert received.raw_annotations(0x71) == {}
+    assert received.delivery_annotations() == {}
 
 
 def test_forwarding_regenerates_only_jms_annotations() -> None:
