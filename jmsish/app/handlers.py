@@ -14,6 +14,7 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 from jmsish.app.context import ListenerContext, OutgoingMessage, snapshot_message
 from jmsish.errors import MessageFormatError
 from jmsish.message import Message, TextMessage, json_message
+from jmsish.message.received_copy import copy_as_received
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -101,7 +102,7 @@ def _is_context(parameter: inspect.Parameter) -> bool:
 def _decoder_for(target: object) -> Callable[[Message], object]:
     """Choose the conversion. Text, bytes and messages, or a union of them, need no parsing; the rest is JSON."""
     if target in (inspect.Parameter.empty, Any, object):
-        return copy.copy
+        return copy_as_received
     members = get_args(target) if get_origin(target) in (Union, UnionType) else (target,)
     classes = tuple(each for each in members if each is not NoneType)
     if classes and all(isinstance(each, type) and Message in each.__mro__ for each in classes):
@@ -127,7 +128,7 @@ def _as_message(classes: tuple[type, ...], message: Message) -> object:
     if not isinstance(message, classes):
         expected = " or ".join(each.__name__ for each in classes)
         raise MessageFormatError(f"the handler expects a {expected}, not a {type(message).__name__}")
-    return copy.copy(message)
+    return copy_as_received(message)
 
 
 def _as_text_or_bytes(classes: tuple[type, ...], message: Message) -> object:

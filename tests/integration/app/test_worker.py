@@ -430,6 +430,31 @@ def test_wrapper_without_signature_is_accepted(worker, jms, broker):
         assert jms.request("in", "a").body == "A"
 
 
+@pytest.mark.parametrize("body", ["text", b"bytes", {"a": 1}, [1, 2], None, jmsish.ObjectMessage({"a": [1]})])
+def test_each_attempt_gets_the_message_as_received(worker, jms, body):
+    def describe(message):
+        names = [name for name in dir(message) if name.startswith("jms_") and not name.endswith("_bytes")]
+        headers = {name: getattr(message, name) for name in names}
+        return type(message), repr(message.body), dict(message.properties), message.content_type, headers
+
+    seen = []
+
+    @worker.listener("in", backoff=0)
+    def handle(message, context):
+        seen.extend([describe(message), describe(context.message)])
+        if isinstance(message.body, (dict, list)):
+            message.body.clear()
+        message.clear_body()
+        message.clear_properties()
+        message.jms_correlation_id = "changed"
+        assert context.attempt == 2
+
+    jms.send("in", body, properties={"n": 1}, time_to_live=600, priority=7, correlation_id="c", reply_to="topic://r")
+    run_until(worker, processed=1)
+    assert seen == 4 * seen[:1]
+    assert seen[0][2]["n"] == 1 and seen[0][4]["jms_correlation_id"] == "c"
+
+
 def test_union_of_message_types(worker, jms, broker):
     @worker.listener("in")
     def handle(message: jmsish.TextMessage | jmsish.BytesMessage):

@@ -1,0 +1,18 @@
+"""Copy a received message from its encoded form, which is several times faster than ``copy.copy``."""
+
+from __future__ import annotations
+
+from jmsish.message.base import Message
+from jmsish.message.factory import message_from
+
+
+def copy_as_received(message: Message) -> Message:
+    """Return an independent copy of a received message that the application has not changed or begun to read."""
+    source = message._source
+    assert source is not None
+    clone = message_from(source, message._default_destination, message._prefixes)
+    clone._owner = message._owner
+    clone.validate_property_names = message.validate_property_names
+    if source.prefix.header.ttl:  # the expiry time may have been counted from arrival
+        clone._expiration = message._expiration
+    return clone
