@@ -1,7 +1,11 @@
 """Converts between messages and their command-line forms: lines of text, JSON values and envelopes.
 
 An envelope is the JSON object that `receive --json` writes and `send --envelope` reads. Its keys are `headers`,
-`properties`, `type` and `body`. Binary values are written as `{"base64": "..."}`.
+`properties`, `type` and `body`. Binary values are written as `{"base64": "..."}`. Two more keys appear if needed:
+
+* `dead-letter` holds the annotations that say why the message was dead-lettered. It is not read back.
+* `shadowed-properties` holds the application properties that have a reserved name such as `JMSXUserID`. In
+  `properties`, such a name refers to an AMQP field.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ from typing import Any
 
 import jmsish
 from jmsish.cli.errors import UsageError
+from jmsish.message.base import _RESERVED_PROPERTIES
 from jmsish.types import Array, Decimal32, ULong
 
 HEADERS = (
@@ -25,6 +30,7 @@ HEADERS = (
 _READ_ONLY_HEADERS = ("message-id", "destination", "timestamp", "expiration", "redelivered", "delivery-count")
 _HEADER_NAMES = {name.replace("-", ""): name for name in HEADERS + _READ_ONLY_HEADERS}
 DEAD_LETTER_PREFIX = "x-opt-dead-letter-"
+_SHADOWED = "shadowed-properties"
 
 _PROPERTY_TYPES: dict[str, Callable[[str], Any]] = {
     "string": str,
@@ -80,21 +86,36 @@ def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
     envelope = _parse_line(line)
     if not isinstance(envelope, dict) or "body" not in envelope:
         raise ValueError('expected an envelope: a JSON object with a "body", as written by `jmsish receive --json`')
-    headers, properties = envelope.get("headers") or {}, envelope.get("properties") or {}
-    if not isinstance(headers, dict) or not isinstance(properties, dict):
-        raise ValueError('the "headers" and "properties" of an envelope must be JSON objects')
+    headers, properties, shadowed = (_section(envelope, key) for key in ("headers", "properties", _SHADOWED))
     message = _typed_message(envelope.get("type"), envelope["body"])
-    # Other AMQP clients send names and values that the JMS setters reject, so those setters are bypassed.
-    message._plain = False
-    for name, value in properties.items():
-        if name in _FIELD_PROPERTIES:
-            message.properties[name] = value
-        elif name not in _DELIVERY_PROPERTIES:
-            message._properties[name] = _from_json(value)
+    _restore_properties(message, properties, shadowed)
     headers = {_header_name(name): str(value) for name, value in headers.items() if value is not None}
     if unknown := headers.keys() - _HEADER_NAMES.values():
         raise ValueError(f'unknown header {min(unknown)!r:.60}: use "properties", or one of {", ".join(HEADERS)}')
     return message, {name: value for name, value in headers.items() if name in HEADERS}
+
+
+def _section(envelope: dict[str, Any], key: str) -> dict[str, Any]:
+    section = envelope.get(key) or {}
+    if not isinstance(section, dict):
+        raise ValueError(f'the "{key}" of an envelope must be a JSON object')
+    return section
+
+
+def _restore_properties(message: jmsish.Message, properties: dict[str, Any], shadowed: dict[str, Any]) -> None:
+    # Other AMQP clients send names and values that the JMS setters reject, so those setters are bypassed.
+    message._plain = False
+    message._properties.update((name, _from_json(value)) for name, value in shadowed.items())
+    for name, value in properties.items():
+        if name in _FIELD_PROPERTIES:
+            try:
+                message.properties[name] = value
+            except (jmsish.MessageFormatError, ValueError):
+                # Without a group field, the value came from the application property, which can have any type.
+                if name not in shadowed:
+                    raise
+        elif name not in _DELIVERY_PROPERTIES:
+            message._properties[name] = _from_json(value)
 
 
 def parse_json(text: str) -> Any:
@@ -226,6 +247,7 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
     elif isinstance(message, jmsish.TextMessage):
         headers["content-type"] = _sendable(message.content_type)
     properties = {name: to_json(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
+    shadowed = {name: value for name, value in message.application_properties.items() if name in _RESERVED_PROPERTIES}
     dead_letter = {
         name.removeprefix(DEAD_LETTER_PREFIX): to_json(value)
         for name, value in message.annotations.items()
@@ -234,6 +256,7 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
     return {
         "headers": {name: value for name, value in headers.items() if value is not None},
         "properties": properties,
+        **({_SHADOWED: to_json(shadowed)} if shadowed else {}),
         **({"dead-letter": dead_letter} if dead_letter else {}),
         "type": type(message).__name__,
         "body": to_json(body),

@@ -78,3 +78,29 @@ def test_invalid_content_type_is_left_out(body):
     envelope = to_envelope(from_proton(proton.Message(body, content_type="text/plain; name=é")))
     assert "content-type" not in envelope["headers"]
     assert parse_envelope(json.dumps(envelope))[0].body == body
+
+
+@pytest.mark.parametrize(
+    "properties",
+    [
+        {"JMSXUserID": "ann", "JMSXDeliveryCount": 7, "JMS_AMQP_TTL": "soon", "JMS_AMQP_ACK_TYPE": b"\xff"},
+        {"JMSXGroupID": "other", "JMSXGroupSeq": "first", "JMS_AMQP_REPLY_TO_GROUP_ID": b"\xff"},
+    ],
+)
+def test_application_properties_with_reserved_names_are_kept(broker, run, properties):
+    message = jmsish.TextMessage("order")
+    message.properties["JMSXGroupID"] = "group"
+    message._properties.update(properties)  # as another AMQP client would send them
+    with jmsish.connect(broker.url) as connection:
+        connection.create_session().create_producer("q").send(message)
+    output = run("receive", broker.url, "q", "-n", "1", "--json")
+    assert json.loads(output)["shadowed-properties"].keys() == properties.keys()
+    run("send", broker.url, "copy", "--envelope", stdin=output)
+    [copy] = broker.queue("copy").messages()
+    assert (copy.application_properties, copy.properties["JMSXGroupID"]) == (properties, "group")
+
+
+def test_invalid_group_sequence_is_an_error(broker, run_failing):
+    line = b'{"properties": {"JMSXGroupSeq": "first"}, "body": "x"}'
+    status, error = run_failing("send", broker.url, "q", "--envelope", stdin=line)
+    assert status == 1 and "'first'" in error
