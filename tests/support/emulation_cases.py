@@ -25,6 +25,10 @@ ROUTING = {
         ),
         "virtual-wildcard": ([Topic("VirtualTopic.X.a")], {Queue("Consumer.A.VirtualTopic.X.>"): [0]}),
         "wildcards": ([Topic("X"), Topic("X.a"), Topic("X.a.b")], {Topic("X.>"): [0, 1, 2], Topic("X.*"): [1]}),
+        "inner-wildcard-is-literal": (
+            [Topic("X"), Topic("X.a.b"), Topic("X.>.b")],
+            {Topic("X.>.b"): [2], Topic("X.>.*"): [2]},
+        ),
         "prefixes": ([Queue("X"), Topic("X")], {Queue("queue://X"): [0], Topic("topic://X"): [1]}),
     },
     "rabbitmq": {

@@ -62,7 +62,7 @@ class ActiveMQNodes(EmulatedNodes):
         return node
 
     def _check_supported(self, name: str, kind: str | None) -> None:
-        words = set(name.split("."))
+        words = name.split(".")
         is_virtual = _VIRTUAL_TOPIC_QUEUE.fullmatch(name) is not None
         if "," in name:
             feature = "composite destinations"
@@ -74,7 +74,10 @@ class ActiveMQNodes(EmulatedNodes):
             feature = "management destinations"
         elif (kind == TOPIC or is_virtual) and "#" in words:
             feature = "'#' in topic names, because ActiveMQ's wildcard is '>'"
-        elif kind != TOPIC and not is_virtual and words & {"*", ">"}:
+        elif ">" in words[:-1] and (is_virtual or (kind == TOPIC and words[-1] == ">")):
+            # Only in these cases does ActiveMQ treat it as a wildcard. In other topic names it is literal text.
+            feature = "the wildcard '>' before the last word"
+        elif kind != TOPIC and not is_virtual and ("*" in words or ">" in words):
             feature = "wildcard queues"
         else:
             return

@@ -113,6 +113,8 @@ def test_quorum_queue():
         ("activemq", Queue("orders?consumer.exclusive=true"), "options"),
         ("activemq", Topic("ActiveMQ.Advisory.Queue"), "advisory"),
         ("activemq", Topic("prices.#"), "'#'"),
+        ("activemq", Topic("prices.>.>"), "before the last word"),
+        ("activemq", Queue("Consumer.A.VirtualTopic.>.eu"), "before the last word"),
         ("rabbitmq", Queue("/queue"), "subject"),
         ("rabbitmq", Queue("/management"), "management"),
         ("servicebus", Queue("orders/$Transfer/$DeadLetterQueue"), "transfer"),
