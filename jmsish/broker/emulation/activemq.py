@@ -1,4 +1,8 @@
-"""ActiveMQ Classic: its address syntax, per-consumer redelivery, and commits that ignore refused sends."""
+"""Emulates ActiveMQ Classic: its address syntax, its redelivery, and commits that ignore refused sends.
+
+Classic does not requeue a message that a consumer releases or rolls back. It redelivers the message to the same
+consumer, and requeues it only when that consumer closes.
+"""
 
 from __future__ import annotations
 
@@ -13,8 +17,8 @@ from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.emulation.connection import EmulatedConnection
+from jmsish.broker.emulation.message_parser import data_sections
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.emulation.parser import data_sections
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
@@ -44,7 +48,10 @@ _VIRTUAL_TOPIC_QUEUE: Final = re.compile(r"Consumer\.[^.]+\.(VirtualTopic\..+)")
 
 
 class ActiveMQNodes(EmulatedNodes):
-    """Binds each queue named ``Consumer.GROUP.VirtualTopic.NAME`` to the topic ``VirtualTopic.NAME``."""
+    """Resolves ActiveMQ's prefixes, wildcards and virtual topics.
+
+    A queue named ``Consumer.GROUP.VirtualTopic.NAME`` receives the messages of the topic ``VirtualTopic.NAME``.
+    """
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         prefix = next((prefix for prefix in _PREFIXES if address.startswith(prefix)), "")
@@ -52,7 +59,7 @@ class ActiveMQNodes(EmulatedNodes):
         self._check_supported(name, kind)
         if kind == TOPIC:
             key = _binding_key(name)
-            # The permission check saw ">" as an ordinary word.
+            # The link's permission check saw ">" as an ordinary word, so repeat it with the wildcard.
             if key != name and not permissions.sources(prefix + key):
                 raise Rejection(UNAUTHORIZED_ACCESS, f"receiving from every topic of {name!r} is not permitted")
             return super().resolve(key, kind, permissions)
@@ -90,7 +97,7 @@ class ActiveMQNodes(EmulatedNodes):
         return queue
 
     def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
-        """Discard a non-persistent message, as the default dead-letter strategy does."""
+        """Discard a non-persistent message instead of moving it to ActiveMQ.DLQ, as ActiveMQ does by default."""
         if name != self.emulation.queue_defaults.dead_letter or (entry.payload and is_persistent(entry.payload)):
             super()._move_to(queue, entry, name, reason, error)
 
@@ -103,19 +110,19 @@ class ActiveMQNodes(EmulatedNodes):
 
 
 def _binding_key(topic: str) -> str:
-    """Translate a final ``>``, which matches zero or more words."""
+    """Translate ActiveMQ's final ``>``, which matches zero or more words, to the topic exchange's ``#``."""
     head, dot, last = topic.rpartition(".")
     return f"{head}{dot}#" if last == ">" else topic
 
 
 class _RetainingLink(OutgoingLink):
-    """Keeps returned messages and resends them in the order of their return. They are requeued when the link ends."""
+    """Keeps the messages that its consumer did not accept and resends them in order. Requeues them when it ends."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._retained: deque[Entry] = deque()
         self._failures: dict[Entry, int] = {}
-        """Added to the delivery count on this link only."""
+        """Failed attempts per message. They are added to the delivery count on this link only."""
         self._final_outcome: DeliveryState = MODIFIED_FAILED
 
     def retain(self, entry: Entry, failed: bool) -> None:
@@ -134,7 +141,7 @@ class _RetainingLink(OutgoingLink):
         super().flowed(properties)
 
     def run_batch(self, budget: int) -> int:
-        """Resend retained messages. Jobs run after the input of a step and before its dispatch."""
+        """Resend retained messages. The broker runs this job before it dispatches, so they precede new messages."""
         while self._retained and self.link.credit > 0:
             entry = self._retained.popleft()
             history, failures = entry.ensure_history(), self._failures.get(entry, 0)
@@ -161,7 +168,7 @@ class _StoredRetainingLink(StoredOutgoingLink, _RetainingLink):
 
 
 class ActiveMQSettlement(Settlement):
-    """Leaves released, modified and rolled-back messages with their consumer."""
+    """Retains released, modified and rolled-back messages on their consumer's link instead of requeuing them."""
 
     __slots__ = ()
 
@@ -177,11 +184,11 @@ class ActiveMQSettlement(Settlement):
 
 
 def _retain(consumer: Consumer, entry: Entry, failed: bool) -> bool:
-    """Leave a message with its consumer if possible, and return whether it stays there."""
+    """Retain a message on its consumer's link. Return False if it must be requeued instead."""
     if not isinstance(consumer, _RetainingLink) or consumer.ended or consumer.presettled:
         return False
     queue = consumer.queue
-    if queue.settings.max_delivery_attempts or queue.settings.redelivery_delay:  # Only the queue can apply these.
+    if queue.settings.max_delivery_attempts or queue.settings.redelivery_delay:  # These need a requeue to work.
         return False
     queue.with_payload(entry, partial(consumer.retain, entry, failed))
     return True
@@ -194,7 +201,7 @@ class ActiveMQConnection(EmulatedConnection):
         super().__init__(broker, *arguments)
         self.outgoing_link_class = _RetainingLink if broker.store is None else _StoredRetainingLink
 
-    def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
+    def _accept_message(self, handler: IncomingLink, delivery: Delivery) -> None:
         if len(data_sections(delivery.payload)) > 1:
             raise self.emulation.unsupported("bodies with several data sections, of which ActiveMQ keeps only one")
         state = delivery.remote_state

@@ -1,4 +1,4 @@
-"""Apache Artemis: fully qualified queue names of the form ``address::queue``."""
+"""Emulates Apache Artemis: fully qualified queue names (``address::queue``), and its selector identifiers."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _FILTER_IDENTIFIERS: Final = {
 
 
 class ArtemisConnection(EmulatedConnection):
-    """Refuses selectors on Artemis's own identifiers or on annotations (``"m.NAME"``), which would never match."""
+    """Refuses selectors on Artemis's own identifiers or on annotations (``"m.NAME"``), as they are not emulated."""
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
         filters = super().read_filters(requested)
@@ -34,10 +34,11 @@ class ArtemisConnection(EmulatedConnection):
 
 
 class ArtemisNodes(EmulatedNodes):
-    """Represents a multicast queue as a queue bound to its topic.
+    """Resolves ``address::queue``, where the address is multicast (like a topic) or anycast (like a queue).
 
-    An anycast queue is bound to ``amq.direct`` with the key ``address::``. That binding only records which address the
-    queue belongs to, in a form that is stored and deleted with the queue.
+    The queue of a multicast address is bound to the topic of that name. The queue of an anycast address is bound to
+    ``amq.direct`` with the key ``address::``. That binding routes nothing: it records which address the queue belongs
+    to, in a form that is stored and deleted with the queue.
     """
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:

@@ -1,4 +1,4 @@
-"""Assemble a broker that behaves like another product."""
+"""Assembles a broker that behaves like another product."""
 
 from __future__ import annotations
 
@@ -26,6 +26,8 @@ from jmsish.broker.server.broker import Broker
 
 
 class _Parts(NamedTuple):
+    """The classes that replace the broker's own for one product."""
+
     connection: type[EmulatedConnection] = EmulatedConnection
     nodes: type[EmulatedNodes] = EmulatedNodes
     settlement: type[Settlement] = Settlement

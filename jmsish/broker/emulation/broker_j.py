@@ -1,4 +1,4 @@
-"""Qpid Broker-J: rejected messages are requeued, and a rollback loses the messages released in its transaction."""
+"""Emulates Qpid Broker-J: it requeues rejected messages, and a rollback loses those released in the transaction."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class BrokerJSettlement(Settlement):
 
 
 class BrokerJConnection(EmulatedConnection):
-    """A connection to queues without an alternate binding, which therefore cannot dead-letter."""
+    """Treats ``rejected`` as a failed attempt, because Broker-J's queues have no dead-letter target by default."""
 
     def _on_outcome(self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool) -> None:
         if settled and isinstance(state, TransactionalState) and isinstance(state.outcome, Released):

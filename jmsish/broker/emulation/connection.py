@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jmsish.broker.common.errors import Rejection
+from jmsish.broker.emulation.message_parser import EmulatedParser
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.emulation.parser import EmulatedParser
 from jmsish.broker.emulation.profiles import Emulation
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
@@ -99,7 +99,7 @@ class EmulatedConnection(ServerConnection):
 
     control_link_class: type[ControlLink] = EmulatedControlLink
 
-    # The base table refers to the base methods directly, which would bypass overrides.
+    # The base class's table refers to its own methods directly, which would bypass the overrides.
     handlers = {
         **HANDLERS,
         events.OPENED: lambda connection: connection._opened(),
@@ -117,7 +117,7 @@ class EmulatedConnection(ServerConnection):
         assert isinstance(broker.nodes, EmulatedNodes)
         self._nodes: EmulatedNodes = broker.nodes
         self.emulation: Emulation = broker.nodes.emulation
-        self._ignored: dict[OutgoingLink, list[Entry]] = {}
+        self._ignored_outcomes: dict[OutgoingLink, list[Entry]] = {}
         """Messages whose transactional outcome was ignored. They are requeued when their link ends."""
 
     def _opened(self) -> None:
@@ -193,7 +193,7 @@ class EmulatedConnection(ServerConnection):
         if isinstance(handler, IncomingLink) and not handler.ended:
             try:
                 self._check_message(delivery.payload)
-                self._post(handler, delivery)
+                self._accept_message(handler, delivery)
                 return
             except Rejection as rejection:
                 handler.detach(rejection.error)
@@ -202,12 +202,13 @@ class EmulatedConnection(ServerConnection):
         super()._delivered(link, delivery)  # On a detached link, this drops the message and fails its transaction.
 
     def _check_message(self, payload: bytes) -> None:
-        if any(prefix.encode() in payload for prefix in self.emulation.extensions):  # Most messages need no decoding.
+        # Search the raw bytes first, so that most messages need no decoding.
+        if any(prefix.encode() in payload for prefix in self.emulation.unsupported_extensions):
             message = ReceivedMessage(payload)
             self.emulation.check_extensions((*message.prefix.annotations, *message.application_properties()))
 
-    def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
-        """Pass a message to its link's handler. An override may raise to close the link."""
+    def _accept_message(self, handler: IncomingLink, delivery: Delivery) -> None:
+        """Pass an incoming message to its link's handler. An override may raise ``Rejection`` to close the link."""
         handler.posted(delivery)
 
     # --- outcomes
@@ -224,17 +225,17 @@ class EmulatedConnection(ServerConnection):
         """Handle a receiver's disposition."""
         if not isinstance(state, TransactionalState):
             state = self._translate_outcome(state)
-        elif self.emulation.ignores_transactional_returns and isinstance(state.outcome, (Released, Modified, Rejected)):
+        elif self.emulation.only_accepts_in_transactions and isinstance(state.outcome, (Released, Modified, Rejected)):
             if settled:
                 for delivery in deliveries:
-                    self._ignored.setdefault(delivery.link.context, []).append(delivery.context)
+                    self._ignored_outcomes.setdefault(delivery.link.context, []).append(delivery.context)
             deliveries = []
         elif (outcome := self._translate_outcome(state.outcome)) is not state.outcome:
             state = replace(state, outcome=outcome)
         super()._disposed(session, deliveries, state, settled, False)
 
     def _translate_outcome(self, outcome: DeliveryState | None) -> DeliveryState | None:
-        """Return the standard outcome that has the effect which this one has on the emulated broker."""
+        """Return the outcome to apply instead, where the emulated broker gives a receiver's outcome another effect."""
         undeliverable = isinstance(outcome, Modified) and outcome.undeliverable_here
         return Rejected(None) if undeliverable and self.emulation.undeliverable_here_is_rejected else outcome
 
@@ -243,34 +244,37 @@ class EmulatedConnection(ServerConnection):
     def receive_eof(self) -> None:
         if not self.ended and not self.closed:
             for session in self._sessions:
-                self._requeue_unsettled(session, self.emulation.counts_on_loss)
+                self._requeue_unsettled(session, self.emulation.connection_loss_counts_as_failure)
         super().receive_eof()
 
     def _closed(self, error: AmqpError | None) -> None:
         for session in self._sessions:
-            self._requeue_unsettled(session, self.emulation.counts_on_end)
+            self._requeue_unsettled(session, self.emulation.close_counts_as_failure)
         super()._closed(error)
 
     def _ended(self, session: EngineSession, error: AmqpError | None) -> None:
         if session in self._sessions:
-            self._requeue_unsettled(session, self.emulation.counts_on_end)
+            self._requeue_unsettled(session, self.emulation.close_counts_as_failure)
         super()._ended(session, error)
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         handler = link.context
         if isinstance(handler, OutgoingLink):
-            self._requeue_unsettled(link.session, self.emulation.counts_on_detach, link)
+            self._requeue_unsettled(link.session, self.emulation.detach_counts_as_failure, link)
         super()._detached(link, closed, error)
         self._requeue_ignored(handler)
 
     def _clean_up_session(self, session: EngineSession) -> None:
         super()._clean_up_session(session)
-        for consumer in list(self._ignored):
+        for consumer in list(self._ignored_outcomes):
             if consumer.link.session is session:
                 self._requeue_ignored(consumer)
 
     def _requeue_unsettled(self, session: EngineSession, counted: bool | None, link: Link | None = None) -> None:
-        """Requeue the unsettled messages of a session or one of its links, overriding the default outcome."""
+        """Requeue the unsettled messages of a session or one of its links, overriding the default outcome.
+
+        ``counted`` says whether their delivery count rises. With None, the default outcome applies after all.
+        """
         if counted is None:
             return
         outcome = MODIFIED_FAILED if counted else RELEASED
@@ -283,6 +287,6 @@ class EmulatedConnection(ServerConnection):
                 session.forget(delivery)
 
     def _requeue_ignored(self, consumer: OutgoingLink) -> None:
-        outcome = MODIFIED_FAILED if self.emulation.counts_ignored_returns else RELEASED
-        for entry in self._ignored.pop(consumer, ()):
+        outcome = MODIFIED_FAILED if self.emulation.ignored_outcome_counts_as_failure else RELEASED
+        for entry in self._ignored_outcomes.pop(consumer, ()):
             self.broker.settlement.apply(consumer, entry, outcome)

@@ -33,6 +33,7 @@ class EmulatedNodes(NodeRegistry):
 
     @property
     def is_resolving_source(self) -> bool:
+        """Whether the address being resolved is a consumer's. On its link, the broker is the sender."""
         return self.attaching is not None and self.attaching.is_sender
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
@@ -53,6 +54,7 @@ class EmulatedNodes(NodeRegistry):
         return super()._create(name, settings, owner)
 
     def _default_settings(self, name: str) -> QueueSettings:
+        """Return the product's defaults for a queue. A dead-letter queue gets no dead-letter queue of its own."""
         defaults = self.emulation.queue_defaults
         suffix = defaults.dead_letter.removeprefix("{}")
         is_dead_letter_queue = suffix != defaults.dead_letter and name.endswith(suffix)
@@ -69,7 +71,10 @@ class EmulatedNodes(NodeRegistry):
         changes.commit()
 
     def _check_bindable(self, exchange: Exchange, key: str) -> None:
-        """Reject an invalid key. Raise ``GateClosed`` if the exchange is frozen, so that the link retries later."""
+        """Reject an invalid binding key.
+
+        If the exchange is frozen, raise ``GateClosed``, which makes the attaching link wait until the freeze ends.
+        """
         try:
             parse_binding(exchange.type, key, None)
         except ValueError as error:

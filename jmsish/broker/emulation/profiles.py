@@ -1,7 +1,7 @@
-"""The properties of each emulated broker.
+"""A table of the features, limits and defaults of each emulated broker.
 
-Those of Artemis, ActiveMQ Classic, Broker-J and RabbitMQ were observed on the real brokers. The others come from
-source code, SDKs or documentation and are untested.
+The entries for Artemis, ActiveMQ Classic, Broker-J and RabbitMQ were observed on the real brokers. The others come
+from source code, SDKs or documentation and are untested.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from jmsish.broker.config.settings import QueueSettings, suggest_name
 from jmsish.codec.conditions import NOT_IMPLEMENTED
 from jmsish.types import Symbol
 
-_SOLE: Final = "sole-connection-for-container"
-_RELAY: Final = "ANONYMOUS-RELAY"
-_DELAYED: Final = "DELAYED_DELIVERY"
-_SHARED: Final = "SHARED-SUBS"
-_LOCAL: Final = "amqp:local-transactions"
+_SOLE_CONNECTION: Final = "sole-connection-for-container"
+_ANONYMOUS_RELAY: Final = "ANONYMOUS-RELAY"
+_DELAYED_DELIVERY: Final = "DELAYED_DELIVERY"
+_SHARED_SUBS: Final = "SHARED-SUBS"
+_LOCAL_TRANSACTIONS: Final = "amqp:local-transactions"
 _STREAM_FILTERS: Final = (
     "rabbitmq:stream-", "amqp:properties-filter", "amqp:application-properties-filter", "amqp:sql-filter", "sql-filter"
 )  # fmt: skip
@@ -31,8 +31,11 @@ class Emulation:
     """How one broker product appears to its clients."""
 
     name: str
-    extensions: Mapping[str, str] = field(default_factory=dict)
-    """Features that are not emulated, by the prefix of the annotation, property or filter that requests them."""
+    unsupported_extensions: Mapping[str, str] = field(default_factory=dict)
+    """Maps the name prefix of an annotation, property or filter to the product feature that it requests.
+
+    These features are not emulated, so a message or link that uses such a name is refused.
+    """
 
     # Connections
     product: str
@@ -45,6 +48,7 @@ class Emulation:
     idle_timeout: float = 0.0
     """The announced idle timeout in seconds, or 0 for none."""
     enforces_sole_connection: bool = True
+    """If false, a second connection with the same client ID is accepted."""
 
     # Addresses and queues
     auto_create: bool = True
@@ -53,7 +57,7 @@ class Emulation:
     queue_defaults: QueueSettings = field(default_factory=QueueSettings)
     """In ``dead_letter``, ``{}`` stands for the name of the queue."""
     unroutable: Literal["release", "discard"] | None = None
-    """What happens to a message that matches no binding, unless its sender chooses."""
+    """What happens to a message that matches no binding, unless the sending link requests otherwise."""
     priority_levels: Literal[1, 2, 10] = 10
     """With two levels, priorities above 4 are high and the others normal."""
 
@@ -75,23 +79,24 @@ class Emulation:
 
     # Outcomes
     undeliverable_here_is_rejected: bool = False
-    counts_on_detach: bool | None = None
+    """The outcome ``modified`` with ``undeliverable-here`` has the effect of ``rejected``."""
+    detach_counts_as_failure: bool | None = None
     """Whether a detach raises the delivery count of unsettled messages. None applies the link's default outcome."""
-    counts_on_end: bool | None = None
-    """Likewise for the end of a session or a clean close."""
-    counts_on_loss: bool | None = None
-    """Likewise for a lost connection."""
+    close_counts_as_failure: bool | None = None
+    """The same for the end of a session or the clean close of a connection."""
+    connection_loss_counts_as_failure: bool | None = None
+    """The same for a lost connection."""
 
     # Transactions
     transactions: bool = True
-    coordinator_capabilities: tuple[str, ...] = (_LOCAL,)
+    coordinator_capabilities: tuple[str, ...] = (_LOCAL_TRANSACTIONS,)
     coordinator_credit: int = 1000
     unknown_transaction: Literal["reject", "detach", "close"] = "reject"
     """The response to the discharge of an unknown transaction."""
-    ignores_transactional_returns: bool = False
+    only_accepts_in_transactions: bool = False
     """A transactional outcome other than accepted is ignored, and the message stays acquired until its link ends."""
-    counts_ignored_returns: bool = False
-    """Such a message then returns with a higher delivery count."""
+    ignored_outcome_counts_as_failure: bool = False
+    """A message whose outcome was ignored is requeued with a higher delivery count."""
 
     def open_fields(self) -> dict[str, Any]:
         """Return the engine options that determine the open frame."""
@@ -113,13 +118,13 @@ class Emulation:
     def check_extensions(self, names: Iterable[object]) -> None:
         """Raise if one of the names requests a feature that is not emulated."""
         for name in map(str, names):
-            for prefix, feature in self.extensions.items():
+            for prefix, feature in self.unsupported_extensions.items():
                 if name.startswith(prefix):
                     raise self.unsupported(f"{feature} ({name})")
 
 
 def find_emulation(name: str | None) -> Emulation | None:
-    """Return the emulation of a profile, or None if it needs none. Raise ``ValueError`` for an unknown profile."""
+    """Return the named emulation, or None for the plain broker. Raise ``ValueError`` for an unknown profile."""
     if name is None or name in ("jmsish", "unknown"):
         return None
     if name not in EMULATIONS:
@@ -130,30 +135,30 @@ def find_emulation(name: str | None) -> Emulation | None:
 _ALL = (
     Emulation(
         name="artemis",
-        extensions={"_AMQ_DUPL_ID": "duplicate detection", "_AMQ_LVQ_NAME": "last-value queues"},
+        unsupported_extensions={"_AMQ_DUPL_ID": "duplicate detection", "_AMQ_LVQ_NAME": "last-value queues"},
         product="apache-activemq-artemis",
         version="2.40.0",
-        capabilities=(_SOLE, _DELAYED, _SHARED, _RELAY),
-        link_capabilities=(_DELAYED, _SHARED),
+        capabilities=(_SOLE_CONNECTION, _DELAYED_DELIVERY, _SHARED_SUBS, _ANONYMOUS_RELAY),
+        link_capabilities=(_DELAYED_DELIVERY, _SHARED_SUBS),
         idle_timeout=30.0,
         topic_by_default=True,
         queue_defaults=QueueSettings(max_delivery_attempts=10, expiry_address="ExpiryQueue"),
-        ignores_transactional_returns=True,
-        counts_on_detach=False,
-        counts_on_end=False,
-        counts_on_loss=True,
-        coordinator_capabilities=(_LOCAL, "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn"),
+        only_accepts_in_transactions=True,
+        detach_counts_as_failure=False,
+        close_counts_as_failure=False,
+        connection_loss_counts_as_failure=True,
+        coordinator_capabilities=(_LOCAL_TRANSACTIONS, "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn"),
     ),
     Emulation(
         name="activemq",
-        extensions=dict.fromkeys(
+        unsupported_extensions=dict.fromkeys(
             ("AMQ_SCHEDULED_", "x-opt-delivery-repeat", "x-opt-delivery-period", "x-opt-delivery-cron"),
             "scheduling other than a JMS delivery delay",
         ),
         product="ActiveMQ",
         version="6.1.6",
-        capabilities=(_RELAY, _DELAYED),
-        link_capabilities=(_DELAYED,),
+        capabilities=(_ANONYMOUS_RELAY, _DELAYED_DELIVERY),
+        link_capabilities=(_DELAYED_DELIVERY,),
         prefixes=("queue://", "topic://"),
         channel_max=32_767,
         idle_timeout=15.0,
@@ -161,27 +166,27 @@ _ALL = (
         shared_subscriptions=False,
         priority_levels=1,
         undeliverable_here_is_rejected=True,
-        ignores_transactional_returns=True,
-        counts_ignored_returns=True,
-        counts_on_detach=False,
-        counts_on_end=True,
-        counts_on_loss=True,
+        only_accepts_in_transactions=True,
+        ignored_outcome_counts_as_failure=True,
+        detach_counts_as_failure=False,
+        close_counts_as_failure=True,
+        connection_loss_counts_as_failure=True,
         unknown_transaction="close",
     ),
     Emulation(
         name="broker-j",
         product="Apache Qpid Broker-J Core",
         version="9.2.1",
-        capabilities=(_RELAY, _SHARED, _SOLE),
-        link_capabilities=(_DELAYED, _SHARED),
+        capabilities=(_ANONYMOUS_RELAY, _SHARED_SUBS, _SOLE_CONNECTION),
+        link_capabilities=(_DELAYED_DELIVERY, _SHARED_SUBS),
         max_frame_size=32_768,
         channel_max=255,
         queue_defaults=QueueSettings(dead_letter="", delayed_delivery=False, message_groups=False),
         schedule_annotation="x-qpid-not-valid-before",
         priority_levels=1,
-        counts_on_detach=True,
-        counts_on_end=True,
-        counts_on_loss=True,
+        detach_counts_as_failure=True,
+        close_counts_as_failure=True,
+        connection_loss_counts_as_failure=True,
         unroutable="discard",
         coordinator_capabilities=(),
         coordinator_credit=1,
@@ -192,25 +197,25 @@ _ALL = (
         product="qpid-cpp",
         version="1.39.0",
         subject_filters=True,
-        capabilities=(_RELAY,),
+        capabilities=(_ANONYMOUS_RELAY,),
         delivery_delay=False,
         unroutable="release",
         auto_create=False,
     ),
     Emulation(
         name="rabbitmq",
-        extensions={
+        unsupported_extensions={
             "x-cc": "additional routing keys",
             **dict.fromkeys(_STREAM_FILTERS, "streams"),
         },
         product="RabbitMQ",
         version="4.2.5",
-        capabilities=("LINK_PAIR_V1_0", _RELAY),
+        capabilities=("LINK_PAIR_V1_0", _ANONYMOUS_RELAY),
         channel_max=63,
         idle_timeout=30.0,
         enforces_sole_connection=False,
         transactions=False,
-        # A quorum queue: the first delivery plus the default limit of 20 returns.
+        # A quorum queue: the first delivery plus the default limit of 20 redeliveries.
         queue_defaults=QueueSettings(max_delivery_attempts=21, dead_letter="", message_groups=False),
         unroutable="release",
         browsing=False,
@@ -220,7 +225,7 @@ _ALL = (
     ),
     Emulation(
         name="rabbitmq-3",
-        extensions={"rabbitmq:stream-": "streams"},
+        unsupported_extensions={"rabbitmq:stream-": "streams"},
         product="RabbitMQ",
         version="3.10.8",
         max_frame_size=32_768,
@@ -232,13 +237,13 @@ _ALL = (
         browsing=False,
         delivery_delay=False,
         priority_levels=1,
-        counts_on_detach=False,
-        counts_on_end=False,
-        counts_on_loss=False,
+        detach_counts_as_failure=False,
+        close_counts_as_failure=False,
+        connection_loss_counts_as_failure=False,
     ),
     Emulation(
         name="servicebus",
-        extensions={
+        unsupported_extensions={
             "com.microsoft:session-filter": "sessions",
             "com.microsoft:transfer-destination-address": "sending via another entity",
         },
@@ -257,8 +262,8 @@ _ALL = (
         name="ibmmq",
         product="IBM MQ",
         version="9.3.0",
-        capabilities=(_RELAY, _SHARED),
-        link_capabilities=(_SHARED,),
+        capabilities=(_ANONYMOUS_RELAY, _SHARED_SUBS),
+        link_capabilities=(_SHARED_SUBS,),
         auto_create=False,
         topic_by_default=True,
         delivery_delay=False,
@@ -267,8 +272,8 @@ _ALL = (
         name="solace",
         product="Solace PubSub+",
         version="10.4.0",
-        capabilities=(_RELAY, _SHARED),
-        link_capabilities=(_SHARED,),
+        capabilities=(_ANONYMOUS_RELAY, _SHARED_SUBS),
+        link_capabilities=(_SHARED_SUBS,),
         transactions=False,
         delivery_delay=False,
     ),

@@ -1,4 +1,7 @@
-"""RabbitMQ 4 with quorum queues, and RabbitMQ 3 with its AMQP 1.0 plugin. Error texts follow the real broker's."""
+"""Emulates RabbitMQ 4 with quorum queues, and RabbitMQ 3 with its AMQP 1.0 plugin.
+
+Error texts follow the real broker's.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ _SETTLED: Final = 1
 
 
 class RabbitMQ3Nodes(EmulatedNodes):
-    """Resolves version 1 addresses, which create queues on demand."""
+    """Resolves RabbitMQ's version 1 addresses, such as ``/queue/NAME``, which create queues on demand."""
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         match _split(address):
@@ -55,7 +58,7 @@ class RabbitMQ3Nodes(EmulatedNodes):
 
 
 class RabbitMQNodes(RabbitMQ3Nodes):
-    """Resolves version 2 addresses, which never create queues, and falls back to version 1."""
+    """Also resolves version 2 addresses, such as ``/queues/NAME``, which never create queues."""
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         match _split(address):
@@ -77,7 +80,7 @@ def _split(address: str) -> list[str]:
 
 
 class QuorumSettlement(Settlement):
-    """Counts every return toward the delivery limit, even if the delivery count in the header stays the same."""
+    """Counts every requeue toward the delivery limit, even if the delivery count in the header stays the same."""
 
     __slots__ = ()
 
@@ -95,7 +98,7 @@ class QuorumSettlement(Settlement):
 
 
 class RabbitMQConnection(EmulatedConnection):
-    """A connection to RabbitMQ 4."""
+    """A connection to RabbitMQ 4, which ignores selectors and refuses messages without a body."""
 
     def _check_terminus(self, terminus: Source | Target) -> None:
         if "rabbitmq:volatile-queue" in terminus.capabilities:
@@ -104,10 +107,10 @@ class RabbitMQConnection(EmulatedConnection):
             raise Rejection(NOT_IMPLEMENTED, f"Dynamic {type(terminus).__name__.lower()} not supported")
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
-        """Grant no filters: RabbitMQ applies them to streams only."""
+        """Ignore all filters and confirm none: RabbitMQ applies them to streams only."""
         return Filters(granted={})
 
-    def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
+    def _accept_message(self, handler: IncomingLink, delivery: Delivery) -> None:
         if not ReceivedMessage(delivery.payload).body_section():
             raise Rejection(DECODE_ERROR, "message has no body")
         handler.posted(delivery)

@@ -1,4 +1,4 @@
-"""Azure Service Bus: entity addresses, token authorisation, batches and message locks.
+"""Emulates Azure Service Bus: the addresses of its entities (queues and topics), tokens, batches and locks.
 
 This follows Microsoft's documentation and Python SDK. It has not been compared with the service.
 """
@@ -19,8 +19,8 @@ from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.config.settings import DEFAULT_SETTINGS
 from jmsish.broker.emulation.connection import EmulatedConnection
+from jmsish.broker.emulation.message_parser import data_sections
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.emulation.parser import data_sections
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import FRAME_OVERHEAD, OutgoingLink
 from jmsish.broker.links.transactions import ROLLBACK
@@ -102,7 +102,11 @@ def _with_properties(payload: bytes, added: Mapping[Any, Any]) -> bytes:
 
 
 class _ServiceBusRequestNode(ManagementNode):
-    """``$cbs``, or the ``$management`` node of an entity. Both are open to all, since neither changes anything."""
+    """A request-response node: ``$cbs`` (claims-based security), which accepts tokens, or an entity's ``$management``.
+
+    Neither changes anything in the emulation, so they need no permissions. ``handle`` returns the application
+    properties of the response.
+    """
 
     def __init__(self, broker: Broker, address: str, handle: Callable[[ReceivedMessage], dict[str, Any]]) -> None:
         super().__init__(broker)
@@ -150,7 +154,7 @@ class _PeekLockLink(OutgoingLink):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._locks: deque[tuple[float, Entry]] = deque()
-        """In order of expiry. A timer is set whenever this is not empty."""
+        """(expiry, message) pairs in order of expiry. A timer is set whenever there are any."""
 
     def deliver(self, entry: Entry) -> None:
         payload, history, now = entry.payload, entry.history, self.connection.broker.now()
@@ -215,7 +219,7 @@ class ServiceBusConnection(EmulatedConnection):
             # The SDK's sender requests "settle second", but then waits for the broker to settle first.
             link.remote_rcv_settle_mode = _SETTLE_FIRST
 
-    def _post(self, handler: IncomingLink, delivery: Delivery) -> None:
+    def _accept_message(self, handler: IncomingLink, delivery: Delivery) -> None:
         batch = data_sections(delivery.payload) if delivery.message_format == _BATCH_FORMAT else []
         messages, queue = batch or [delivery.payload], handler.queue
         reason = None if queue is None else queue.capacity_error(len(messages), sum(map(len, messages)))
@@ -223,12 +227,15 @@ class ServiceBusConnection(EmulatedConnection):
             # The SDK raises IndexError for a rejection that omits the optional info field.
             handler.reject(delivery, AmqpError(RESOURCE_LIMIT_EXCEEDED, reason, {}))
         elif batch:
-            self._post_batch(handler, delivery, batch)
+            self._accept_batch(handler, delivery, batch)
         else:
             handler.posted(delivery)
 
-    def _post_batch(self, handler: IncomingLink, delivery: Delivery, messages: list[bytes]) -> None:
-        """Post the last message with the batch's delivery and the others pre-settled, so a failure closes the link."""
+    def _accept_batch(self, handler: IncomingLink, delivery: Delivery, messages: list[bytes]) -> None:
+        """Enqueue the messages of a batch, which has only one delivery to report an outcome on.
+
+        The last message uses that delivery. The others are treated as pre-settled, so their failure closes the link.
+        """
         for payload in messages:
             ReceivedMessage(payload).check()
         delivery.message_format, delivery.payload = 0, messages[-1]
@@ -242,7 +249,7 @@ class ServiceBusConnection(EmulatedConnection):
 
     def _on_outcome(self, session: EngineSession, deliveries: list[Delivery], state: Any, settled: bool) -> None:
         expired = [item for item in deliveries if isinstance(item.context, Entry) and item.context.state != ACQUIRED]
-        _respond(session, expired, _LOCK_LOST)
+        _settle_as_rejected(session, expired, _LOCK_LOST)
         outcome = state
         if isinstance(state, TransactionalState):
             outcome = state.outcome
@@ -252,7 +259,7 @@ class ServiceBusConnection(EmulatedConnection):
             self._refuse_modified(session, deliveries, outcome, settled)
         elif isinstance(state, Rejected):
             # The SDK takes an error in the echoed outcome to mean that dead-lettering failed.
-            _respond(session, deliveries, None)
+            _settle_as_rejected(session, deliveries, None)
             super()._on_outcome(session, deliveries, state, True)
             if self.uses_store and not settled:
                 self.hold_output()
@@ -262,10 +269,10 @@ class ServiceBusConnection(EmulatedConnection):
     def _refuse_modified(
         self, session: EngineSession, deliveries: list[Delivery], outcome: Modified, settled: bool
     ) -> None:
-        """Requeue the messages and report the error in the settlement, or else by closing the link."""
+        """Requeue the messages and report the error: in the settlement or, if already settled, by closing the link."""
         feature = "deferral" if outcome.undeliverable_here else "changing properties on abandon"
         error = self.emulation.unsupported(f"{feature} (requested with the outcome modified)").error
-        _respond(session, deliveries, error)
+        _settle_as_rejected(session, deliveries, error)
         super()._on_outcome(session, deliveries, RELEASED, True)
         if settled:
             for consumer in {delivery.link.context for delivery in deliveries}:
@@ -273,8 +280,8 @@ class ServiceBusConnection(EmulatedConnection):
                     consumer.detach(error)
 
 
-def _respond(session: EngineSession, deliveries: list[Delivery], error: AmqpError | None) -> None:
-    """Settle as rejected the deliveries whose receiver is waiting for the result of its outcome."""
+def _settle_as_rejected(session: EngineSession, deliveries: list[Delivery], error: AmqpError | None) -> None:
+    """Settle the unsettled deliveries as ``rejected``, which is how the SDK learns the result of its outcome."""
     for delivery in deliveries:
         if not (delivery.settled or delivery.remote_settled):
             session.disposition(delivery, Rejected(error), settled=True)

@@ -1,4 +1,4 @@
-"""Solace PubSub+: its address prefixes. This follows Solace's documentation and is untested."""
+"""Emulates the address prefixes of Solace PubSub+. This follows Solace's documentation and is untested."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _PREFIXES: Final = {"queue://": QUEUE, "topic://": TOPIC}
 
 
 class SolaceNodes(EmulatedNodes):
-    """Resolves ``queue://`` and ``topic://``. Refuses the wildcards ``a/*`` and ``a/>``, which would never match."""
+    """Resolves ``queue://`` and ``topic://``. Refuses the wildcards ``a/*`` and ``a/>``, which are not emulated."""
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         prefix = next((prefix for prefix in _PREFIXES if address.startswith(prefix)), "")

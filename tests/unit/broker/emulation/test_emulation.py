@@ -52,7 +52,7 @@ def filled(profile: str, *bodies: str) -> tuple[World, Peer]:
     return world, peer
 
 
-# --- The open
+# --- Open handshake
 
 
 @pytest.mark.parametrize("name", EMULATIONS)
@@ -89,7 +89,7 @@ def test_classic_announces_prefixes() -> None:
 @pytest.mark.parametrize(
     ("name", "refused"), [("artemis", True), ("broker-j", True), ("activemq", True), ("rabbitmq-3", False)]
 )
-def test_the_same_container_id_twice(name: str, refused: bool) -> None:
+def test_duplicate_container_id(name: str, refused: bool) -> None:
     world = world_of(name)
     options: dict[str, Any] = {"desired_capabilities": ("sole-connection-for-container",)}
     world.connect("c", **options)
@@ -153,7 +153,7 @@ def test_discharge_of_an_unknown_transaction(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", WITH_TRANSACTIONS)
-def test_a_transaction_works(name: str) -> None:
+def test_transaction_commits(name: str) -> None:
     world, peer = filled(name)
     controller, receiver = peer.controller(), reader(peer, name)
     txn = controller.declare()
@@ -195,7 +195,7 @@ def test_non_accept_outcome_in_transaction_is_stuck(name: str, again: str, outco
         (Rejected(None), "roll_back", ["m1+1"]),
     ],
 )
-def test_outcomes_in_a_transaction_at_broker_j(outcome: Any, end: str, again: list[str]) -> None:
+def test_outcomes_in_a_transaction_on_broker_j(outcome: Any, end: str, again: list[str]) -> None:
     """A commit applies them. A release that is rolled back loses the message."""
     world, peer = filled("broker-j")
     controller, receiver = peer.controller(), reader(peer, "broker-j", credit=1, default_outcome=MODIFIED_FAILED)
@@ -246,7 +246,7 @@ def test_modified_delivery_failed_counts(name: str) -> None:
     assert receiver.receive(credit=10) == ["m1+1"]
 
 
-def test_modified_ends_the_session_at_rabbitmq_3() -> None:
+def test_modified_ends_the_session_on_rabbitmq_3() -> None:
     world, peer = filled("rabbitmq-3")
     receiver = reader(peer, "rabbitmq-3")
     receiver.dispose(receiver.take(), MODIFIED_FAILED)
@@ -327,7 +327,7 @@ def test_rabbitmq_3_has_no_dynamic_nodes(end: str) -> None:
 @pytest.mark.parametrize(
     "name", ["artemis", "broker-j", "activemq", "rabbitmq", "servicebus", "solace", "ibmmq", "qpidd"]
 )
-def test_others_have_dynamic_nodes(name: str) -> None:
+def test_other_brokers_have_dynamic_nodes(name: str) -> None:
     receiver = world_of(name).connect().receiver(source=Source(dynamic=True, capabilities=("temporary-queue",)))
     assert receiver.link.remote_source.address and not receiver.detached
 
@@ -426,7 +426,7 @@ def test_no_auto_creation(name: str) -> None:
 # --- Links
 
 
-def test_drain_ends_the_session_at_rabbitmq_3() -> None:
+def test_drain_ends_the_session_on_rabbitmq_3() -> None:
     world, peer = filled("rabbitmq-3")
     reader(peer, "rabbitmq-3", credit=0).flow(10, drain=True)
     (error,) = peer.ended
@@ -435,7 +435,7 @@ def test_drain_ends_the_session_at_rabbitmq_3() -> None:
 
 
 @pytest.mark.parametrize("name", ["artemis", "broker-j", "activemq", "rabbitmq", "servicebus"])
-def test_drain_works_elsewhere(name: str) -> None:
+def test_drain_works_on_other_brokers(name: str) -> None:
     _, peer = filled(name)
     assert reader(peer, name, credit=0).drain() == ["m1"]
 
@@ -453,7 +453,7 @@ def test_selectors(name: str, granted: bool, got: list[str]) -> None:
 
 
 @pytest.mark.parametrize(("name", "refused"), [("artemis", True), ("activemq", True), ("rabbitmq-3", False)])
-def test_a_bad_selector(name: str, refused: bool) -> None:
+def test_invalid_selector(name: str, refused: bool) -> None:
     _, peer = filled(name)
     receiver = reader(peer, name, credit=0, filter=BAD_SELECTOR)
     assert (receiver.error is not None and receiver.error.condition == "amqp:invalid-field") == refused
@@ -465,7 +465,7 @@ def test_only_qpidd_filters_a_queue_by_subject(name: str) -> None:
     assert reader(filled(name)[1], name, filter=filters).receive() == ([] if name == "qpidd" else ["m1"])
 
 
-def test_a_browser_at_rabbitmq_is_a_consumer() -> None:
+def test_browser_consumes_on_rabbitmq() -> None:
     world, peer = filled("rabbitmq")
     receiver = reader(peer, "rabbitmq", distribution_mode="copy")
     receiver.accept(receiver.take())
@@ -498,7 +498,7 @@ def send_delayed(name: str, annotation: str = "x-opt-delivery-delay", value: byt
 
 
 @pytest.mark.parametrize("name", ["artemis", "activemq"])
-def test_a_delay_is_honoured(name: str) -> None:
+def test_delay_is_honoured(name: str) -> None:
     world, _ = send_delayed(name)
     assert world.depth() == (0, 0)
     world.advance(5)
@@ -506,7 +506,7 @@ def test_a_delay_is_honoured(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["rabbitmq", "rabbitmq-3", "solace", "qpidd", "ibmmq"])
-def test_a_delay_is_ignored(name: str) -> None:
+def test_delay_is_ignored(name: str) -> None:
     assert send_delayed(name)[0].bodies() == ["m1"]
 
 
@@ -653,7 +653,7 @@ def test_redeclared_queue_keeps_the_emulated_defaults() -> None:
         ({}, 7, 400),
     ],
 )
-def test_the_token_node(overrides: dict[str, Any], token: Any, status: int) -> None:
+def test_token_node_responses(overrides: dict[str, Any], token: Any, status: int) -> None:
     peer = World(profile="servicebus").connect()
     sender = peer.sender("$cbs")
     states = peer.receiver("$cbs", credit=10, target=Target(address="here"))
@@ -668,7 +668,7 @@ def test_the_token_node(overrides: dict[str, Any], token: Any, status: int) -> N
     assert result.property(5) == "request-1" and result.application_properties()["status-code"] == status
 
 
-def test_others_have_no_token_node() -> None:
+def test_other_brokers_have_no_token_node() -> None:
     sender = World(profile="ibmmq").connect().sender("$cbs")
     assert sender.detached and sender.error is not None
 
@@ -676,7 +676,7 @@ def test_others_have_no_token_node() -> None:
 # --- Idle links of Azure Service Bus
 
 
-def test_an_idle_link_is_detached_after_ten_minutes() -> None:
+def test_idle_link_is_detached_after_ten_minutes() -> None:
     world = World(profile="servicebus")
     world.broker.declare_queue("q")
     peer = world.connect()
@@ -691,7 +691,7 @@ def test_an_idle_link_is_detached_after_ten_minutes() -> None:
     assert not peer.sender("q").detached, "and may be attached again"
 
 
-def test_a_link_with_traffic_stays() -> None:
+def test_active_link_stays_attached() -> None:
     world = World(profile="servicebus")
     world.broker.declare_queue("q")
     sender = world.connect().sender("q")

@@ -1,4 +1,4 @@
-"""Read incoming messages as an emulated broker does."""
+"""Reads the priority, delivery time and data sections of incoming messages as an emulated broker does."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jmsish.message.fields import DATA
 
 
 class EmulatedParser(MessageParser):
-    """Adjusts the delivery time and priority that another parser has read."""
+    """Wraps the broker's parser, and adjusts a message's delivery time and priority to what the product supports."""
 
     __slots__ = ("_emulation", "_parser")
 
@@ -27,7 +27,7 @@ class EmulatedParser(MessageParser):
     def read(self, payload: bytes) -> int | Arrival:
         arrival = self._parser.read(payload)
         scheduled = self._scheduled_time(payload)
-        if isinstance(arrival, int):
+        if isinstance(arrival, int):  # The priority of a message that has no other delivery option.
             if not scheduled:
                 return self._effective_priority(arrival)
             arrival = Arrival(payload, arrival)
@@ -37,7 +37,7 @@ class EmulatedParser(MessageParser):
         return arrival
 
     def _scheduled_time(self, payload: bytes) -> float:
-        """Return the time in the product's own annotation, in seconds since the epoch, or 0."""
+        """Return the delivery time from the product's own annotation, in seconds since the epoch, or 0 for none."""
         name = self._emulation.schedule_annotation
         if name is None:
             return 0.0
