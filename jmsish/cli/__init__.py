@@ -1,1 +1,4 @@
-"""The `jmsish` command. `main` dispatches to the subpackages; the other modules here are shared by the commands."""
+"""The `jmsish` command.
+
+`main` selects a command from `commands`, `demo`, `doctor` or `topology`. The other modules are helpers for them.
+"""

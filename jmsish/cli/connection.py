@@ -24,7 +24,7 @@ def add_connection_arguments(parser: argparse.ArgumentParser) -> None:
     group.add_argument("--key", metavar="FILE", dest="tls_key", help="private key for --cert")
     group.add_argument("--insecure", action="store_true", help="do not verify the broker's certificate")
     group.add_argument(
-        "--option", metavar="NAME=VALUE", action="append", default=[], help="URL connection option (repeatable)"
+        "--option", metavar="NAME=VALUE", action="append", default=[], help="URL option, e.g. prefetch=10 (repeatable)"
     )
 
 
@@ -37,7 +37,10 @@ def parse_target(url: str, options: dict[str, Any]) -> ConnectionTarget:
 
 
 def credentials(arguments: argparse.Namespace, prefix: str = "") -> dict[str, Any]:
-    """Return the user name and password from the arguments or, failing that, from non-empty environment variables."""
+    """Return the user name and password from the arguments or, failing that, from non-empty environment variables.
+
+    With ``prefix="to_"``, read --to-username and $JMSISH_TO_USERNAME, and likewise for the password.
+    """
     options = {}
     for name in ("username", "password"):
         value = getattr(arguments, prefix + name)
@@ -68,7 +71,7 @@ def url_with_options(url: str, options: Sequence[str]) -> str:
     for option in options:
         name, equals, value = option.partition("=")
         if not equals or not name:
-            raise UsageError("invalid --option: expected NAME=VALUE")  # the text may be a secret
+            raise UsageError("invalid --option: expected NAME=VALUE")  # not quoted: it may hold a secret
         prefix = "" if name.partition(".")[0] in ("jms", "amqp", "transport", "failover") else "jms."
         has_query = "?" in (url.rpartition(")")[2] if url.startswith("failover:(") else url)
         url += f"{'&' if has_query else '?'}{prefix}{name}={value.replace('&', '%26')}"

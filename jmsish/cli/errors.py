@@ -1,10 +1,10 @@
-"""Errors that end a command with a one-line message."""
+"""The errors that end a command, and their one-line descriptions."""
 
 import re
 
 from jmsish.errors import JMSError
 
-# A selector error ends with the selector and a caret, which are meaningless once joined into one line.
+# A selector error ends with the selector and a caret under the mistake. Joined into one line, these are meaningless.
 _CARET = re.compile(r":\n[^\n]*\n *\^")
 
 

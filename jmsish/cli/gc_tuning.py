@@ -6,8 +6,9 @@ leaves no reference cycles, although an authenticator or a library might.
 Objects that exist at startup or survive a couple of collections are therefore frozen (``gc.freeze``). A collection then
 scans only recent objects, which takes a few milliseconds at most and frees short-lived cycles. To catch long-lived
 cycles, the tuner periodically compares allocated memory with an estimate based on the broker's connections, links and
-messages. If the unexplained excess is over an allowance (initially `ALLOWANCE`), the tuner runs a full collection once
-the process is idle, or immediately at four times the allowance. If that frees little, the allowance doubles.
+messages. Memory above that estimate is called unexplained. If it exceeds an allowance (initially `ALLOWANCE`), the
+tuner runs a full collection once the process is idle, or immediately at four times the allowance. If that collection
+frees little, the allowance doubles.
 
 These settings affect the whole process, so an embedded broker does not apply them.
 """
@@ -31,12 +32,12 @@ __all__ = ["GCTuner"]
 _log = logging.getLogger("jmsish.broker")
 
 THRESHOLDS: Final = (500, 2, 10)
-"""Thresholds for `gc.set_threshold`. They are low because one counted object can hold a hundred queued messages."""
+"""Thresholds for `gc.set_threshold`. They are low because an object that the collector counts can hold 100 messages."""
 
 CHECK_SECONDS: Final = 30.0
 
 ALLOWANCE: Final = 500_000
-"""Initial allowance of unexplained memory blocks, about 50 MB."""
+"""Initial allowance of unexplained memory, in the blocks of `sys.getallocatedblocks`: about 50 MB."""
 
 URGENT_FACTOR: Final = 4
 """Multiple of the allowance at which a full collection runs even under load."""
@@ -45,7 +46,7 @@ IDLE_CPU_SHARE: Final = 0.05
 """The process counts as idle if it used less than this share of a CPU since the last check."""
 
 MIN_FREED_SHARE: Final = 0.5
-"""A full collection was worthwhile if it freed at least this share of the excess."""
+"""A full collection was worthwhile if it freed at least this share of the unexplained memory."""
 
 
 class GCTuner:

@@ -17,12 +17,12 @@ def add_encoding_argument(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--encoding",
         metavar="NAME",
-        type=_encoding,
+        type=_check_encoding,
         help="input encoding (default: detect UTF-8, UTF-16 or UTF-32, otherwise Windows-1252)",
     )
 
 
-def _encoding(name: str) -> str:
+def _check_encoding(name: str) -> str:
     try:
         "a".encode(name)
     except LookupError:

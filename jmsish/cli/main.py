@@ -40,7 +40,7 @@ COMMANDS = {
     "cert": ("commands.cert", "create development certificates"),
     "store": ("commands.store", "check or back up a broker's message store"),
 }
-"""The module and summary of each command. The module's ``configure`` function defines its arguments."""
+"""The module and summary of each command. The module's ``configure`` function adds the arguments."""
 
 DESCRIPTION = "JMS for Python over AMQP 1.0: a demo, a broker, and tools that talk to any AMQP 1.0 broker."
 EPILOG = """\
@@ -90,7 +90,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return 128 + signal.SIGINT
     except FAILURES as error:
-        return report(error, arguments)
+        return report_error(error, arguments)
 
 
 def tolerate_unencodable_output() -> None:
@@ -106,7 +106,7 @@ def handle_broken_pipe() -> int:
     return BROKEN_PIPE_STATUS
 
 
-def report(error: BaseException, arguments: argparse.Namespace) -> int:
+def report_error(error: BaseException, arguments: argparse.Namespace) -> int:
     if arguments.debug:
         print(mask_secrets("".join(traceback.format_exception(error))), end="", file=sys.stderr)
     print_error(describe(error))

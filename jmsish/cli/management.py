@@ -1,4 +1,4 @@
-"""A client for the management node of the bundled broker or router."""
+"""A client for the management node (``$management``), the address at which the bundled broker takes requests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ class ManagementError(CommandError):
 class ManagementClient:
     """Sends requests and waits for their responses.
 
-    Responses arrive on a link from the node itself, so the user needs no permission to create a reply queue.
+    The consumer for the responses is attached to the management node itself, so the user needs no permission to
+    create a reply queue.
     """
 
     def __init__(self, session: jmsish.Session) -> None:
@@ -41,7 +42,11 @@ class ManagementClient:
         extra_timeout: float | None = 0.0,
         **properties: str,
     ) -> Any:
-        """Return the body of the response, waiting ``extra_timeout`` seconds longer than usual (None: no limit)."""
+        """Send a request and return the body of its response.
+
+        ``attributes`` is the request's body, and ``properties`` are its application properties, such as the entity's
+        ``name``. ``extra_timeout`` is added to `RESPONSE_SECONDS` for operations that may block; None waits forever.
+        """
         link = self._consumer._core.link
         if link is None:
             raise CommandError("the link to the broker's management node is closed")
@@ -64,12 +69,13 @@ class ManagementClient:
 
     def is_router(self) -> bool:
         entity_types = self.request("GET-TYPES", "org.amqp.management")
+        # A "join" is a connection between two routers.
         return "join" in entity_types and "queue" not in entity_types
 
 
 @contextmanager
 def open_management(connection: jmsish.Connection) -> Iterator[ManagementClient]:
-    """Yield a client on a new session, which closes with the connection."""
+    """Yield a client on a new session. Raise `CommandError` if the broker has no management node."""
     try:
         yield ManagementClient(connection.create_session())
     except jmsish.InvalidDestinationError as error:

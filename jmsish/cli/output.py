@@ -12,7 +12,7 @@ from pathlib import Path
 
 import jmsish
 from jmsish._logging import escape_controls
-from jmsish.cli import bodies
+from jmsish.cli.message_format import format_body, to_envelope
 
 MessageWriter = Callable[[jmsish.Message], None]
 
@@ -21,7 +21,7 @@ _SECRET_OPTION = re.compile(r"(?i)((?:password|token|secret|SharedAccessKey|Shar
 
 
 def mask_secrets(text: str) -> str:
-    """Hide passwords and keys in an error that quotes a URL or connection string given in the wrong position."""
+    """Hide passwords and keys in an error that quotes a URL or connection string, such as a misplaced argument."""
     return _SECRET_OPTION.sub(r"\1***", _URL_PASSWORD.sub(r"\1***@", text))
 
 
@@ -45,16 +45,16 @@ def print_line(text: str) -> None:
 
 
 def write_line(message: jmsish.Message) -> None:
-    print_line(bodies.format_body(message.body))
+    print_line(format_body(message.body))
 
 
 def write_json(message: jmsish.Message) -> None:
-    print_line(json.dumps(bodies.to_envelope(message), ensure_ascii=False))
+    print_line(json.dumps(to_envelope(message), ensure_ascii=False))
 
 
 def _body_bytes(message: jmsish.Message) -> bytes:
     body = message.body
-    return bytes(body) if isinstance(body, (bytes, bytearray)) else bodies.format_body(body).encode("utf-8")
+    return bytes(body) if isinstance(body, (bytes, bytearray)) else format_body(body).encode("utf-8")
 
 
 class FileWriter:
@@ -75,6 +75,7 @@ class FileWriter:
 
 
 def message_writer(*, as_json: bool, file: str | None) -> MessageWriter:
+    """Return the function that outputs a received message, as selected by --json or --file."""
     if file is not None:
         return FileWriter(file)
     return write_json if as_json else write_line
@@ -103,7 +104,7 @@ def log_to_stderr(level: str | None) -> Iterator[None]:
 
 @contextmanager
 def suppress_repeated_logs() -> Iterator[None]:
-    """Log each distinct client log line once, for commands that open many connections to the same failover list."""
+    """Drop repeated client log lines. Otherwise every connection of a command would warn about the same dead host."""
     seen: set[str] = set()
 
     def is_new(record: logging.LogRecord) -> bool:

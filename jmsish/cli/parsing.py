@@ -1,4 +1,4 @@
-"""The argument parser and the value types shared by the commands."""
+"""The argument parser, and the converters for argument values that several commands share."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import Any, NoReturn
 
 import jmsish
 from jmsish.cli.errors import UsageError
+from jmsish.cli.message_format import parse_json
 from jmsish.cli.output import LOG_LEVELS, print_error
 
 Command = Callable[[argparse.Namespace], int]
-
 
 EXCHANGE_SCHEME = "exchange://"
 
@@ -20,12 +20,12 @@ EXCHANGE_SCHEME = "exchange://"
 class OneLineParser(argparse.ArgumentParser):
     """Reports errors in one line and accepts options between positional arguments."""
 
-    is_command = False
-    """Whether this parser has no subcommands. It then reports unknown arguments itself, citing its own help."""
-    takes_command = False
+    _is_leaf = False
+    """True for a parser without subcommands. It reports unknown arguments itself, so the error names its --help."""
+    takes_trailing_command = False
     """Whether the words after ``--`` are a command line, to be stored in ``namespace.command``."""
     optional_values: tuple[str, ...] = ()
-    """Options whose value is the empty string if it is omitted."""
+    """Options that may be given without a value, in which case the value is the empty string."""
 
     def __init__(self, *args: Any, **options: Any) -> None:
         options.setdefault("formatter_class", argparse.RawDescriptionHelpFormatter)
@@ -34,25 +34,25 @@ class OneLineParser(argparse.ArgumentParser):
         self._is_retrying = False
 
     def set_command(self, run: Command, description: str | None = None, epilog: str | None = None) -> None:
-        """Set the function that runs the command, and its help texts. The description defaults to the summary."""
-        self.is_command = True
+        """Set the function that runs the command, and its help texts. The default description is its summary line."""
+        self._is_leaf = True
         self.description = description or self.description
         self.epilog = epilog
         self.set_defaults(run=run)
         add_diagnostic_arguments(self, default=argparse.SUPPRESS)  # keeps a value given before the command
 
     def error(self, message: str) -> NoReturn:
-        if not self.is_command:
+        if not self._is_leaf:
             # Hide the invalid choice: in `jmsish --password X send`, argparse takes the password for the command.
             message = re.sub(r"invalid choice: .* \(choose", "invalid choice (choose", message)
         print_error(f"{message} (see {self.prog} --help)")
         self.exit(2)
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        if not self.is_command or self._is_retrying:
+        if not self._is_leaf or self._is_retrying:
             return super().parse_known_args(args, namespace)
         words = list(args or ())
-        end = words.index("--") if self.takes_command and "--" in words else len(words)
+        end = words.index("--") if self.takes_trailing_command and "--" in words else len(words)
         words, command = self._fill_omitted_values(words[:end]), words[end + 1 :]
         parsed, unknown = super().parse_known_args(words, namespace)
         if unknown:
@@ -66,11 +66,12 @@ class OneLineParser(argparse.ArgumentParser):
             # Values are hidden because the option may be a misspelling of --password.
             names = [match[0] if (match := re.match(r"--[\w-]+|-\w", word)) else "..." for word in unknown]
             self.error("too many arguments" if set(names) == {"..."} else f"unrecognized arguments: {' '.join(names)}")
-        if self.takes_command:
+        if self.takes_trailing_command:
             parsed.command = command
         return parsed, unknown
 
     def _fill_omitted_values(self, words: list[str]) -> list[str]:
+        """Rewrite each of the `optional_values` that has no value as ``--option=``."""
         return [
             f"{word}=" if word in self.optional_values and following.startswith("-") else word
             for word, following in zip(words, [*words[1:], "-"], strict=False)
@@ -78,7 +79,7 @@ class OneLineParser(argparse.ArgumentParser):
 
 
 def add_subparser(subparsers: Any, name: str, summary: str) -> OneLineParser:
-    """Add the parser of a command or action. Its name is stored in ``namespace.verb``."""
+    """Add the parser of a command (``user``) or of its subcommand (``add``). ``namespace.verb`` receives the name."""
     parser: OneLineParser = subparsers.add_parser(name, help=summary, description=f"{summary[0].upper()}{summary[1:]}.")
     parser.set_defaults(verb=name)
     return parser
@@ -111,6 +112,18 @@ def parse_destination(name: str) -> jmsish.Destination:
     if scheme not in ("queue", "topic") or not rest:
         raise UsageError(f"invalid destination {name!r}: expected queue://NAME, topic://NAME or a queue name")
     return jmsish.Queue(rest) if scheme == "queue" else jmsish.Topic(rest)
+
+
+def parse_assignment(text: str, json_types: tuple[type, ...]) -> tuple[str, Any]:
+    """Parse NAME=VALUE. VALUE stays text unless it is JSON for a value of one of ``json_types``."""
+    name, equals, value = text.partition("=")
+    if not equals or not name:
+        raise UsageError(f"invalid argument {text!r}: expected NAME=VALUE")
+    try:
+        parsed = parse_json(value)
+    except ValueError:
+        return name, value
+    return name, parsed if isinstance(parsed, json_types) else value
 
 
 def positive_int(text: str) -> int:

@@ -20,9 +20,9 @@ class SignalWaiter:
     """Lets the main thread wait for a stop or reload request.
 
     A signal handler can interrupt the main thread anywhere, including inside `wait`, so it must not take a lock as
-    `threading.Event.set` does. It sets a flag and writes to a wakeup descriptor instead. A signal that arrives just
-    before the blocking system call would not be handled until that call returns, so the interpreter is configured to
-    write to the same descriptor (`signal.set_wakeup_fd`).
+    `threading.Event.set` does. The handler sets a flag and writes to a wakeup descriptor instead. A signal that
+    arrives just before the blocking system call would not be handled until that call returns, so `handle_signals`
+    makes the interpreter write to the same descriptor (`signal.set_wakeup_fd`).
     """
 
     def __init__(self, reload: Callable[[], None] | None = None) -> None:
@@ -43,7 +43,7 @@ class SignalWaiter:
         self._wakeup.set()
 
     def request_reload(self, *_: object) -> None:
-        """Make the waiting thread call ``reload``."""
+        """Make the thread in `wait` call the ``reload`` function."""
         self._reload_requested = True
         self._wakeup.set()
 

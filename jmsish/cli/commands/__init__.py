@@ -1,1 +1,1 @@
-"""Commands that fit in one module. `jmsish.cli.main.COMMANDS` lists them."""
+"""The commands that fit in one module each, and `check_config`, which implements `jmsish broker --check`."""

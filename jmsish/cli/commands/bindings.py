@@ -6,15 +6,16 @@ import argparse
 from typing import Any
 
 from jmsish._textio import decode_text, parse_toml
-from jmsish.cli.bodies import parse_json
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import input_name, open_input
 from jmsish.cli.management import open_management
-from jmsish.cli.parsing import EXCHANGE_SCHEME, OneLineParser, parse_entity, seconds
+from jmsish.cli.message_format import parse_json
+from jmsish.cli.parsing import EXCHANGE_SCHEME, OneLineParser, parse_assignment, parse_entity, seconds
 
 DEFAULT_TIMEOUT = 30.0
-"""Seconds to wait for an exchange that another client has frozen."""
+"""Seconds to wait for an exchange that another client has paused with `jmsish freeze`."""
+JSON_SCALARS = (str, bool, int, float, type(None))
 
 EPILOG = """\
 examples:
@@ -34,7 +35,7 @@ The rebind file is TOML or JSON with a `remove` list, an `add` list, or both:
   queue = "green"
   key = "eu.#"                      # also: arguments = {...}, kind = "exchange", replace = true
 
-If the exchange is frozen, the change waits until the freeze ends.
+If the exchange is frozen (see `jmsish freeze`), the change waits until the freeze ends.
 """
 
 
@@ -47,7 +48,7 @@ def configure(parser: OneLineParser) -> None:
         parser.add_argument("file", metavar="FILE", help="TOML or JSON file of changes; - for standard input")
     else:
         parser.add_argument("queue", metavar="QUEUE", help="NAME, or exchange://NAME for another exchange")
-        parser.add_argument("key", metavar="KEY", nargs="?", default="", help="key or pattern (default: empty)")
+        parser.add_argument("key", metavar="KEY", nargs="?", default="", help="routing key or pattern (default: empty)")
     if verb == "bind":
         parser.add_argument(
             "--argument",
@@ -76,7 +77,7 @@ def run(arguments: argparse.Namespace) -> int:
             arguments.verb.upper(), "exchange", attributes, extra_timeout=arguments.timeout, name=name
         )
     if arguments.verb == "rebind":
-        print(f"{response['added']} added, {response['removed']} removed, {response['bindings']} in force", flush=True)
+        print(f"{response['added']} added, {response['removed']} removed, {response['bindings']} in total", flush=True)
     return 0
 
 
@@ -91,25 +92,13 @@ def binding_attributes(arguments: argparse.Namespace) -> dict[str, Any]:
         raise UsageError(f"cannot bind topic {arguments.queue!r}: expected a queue or exchange://NAME")
     attributes: dict[str, Any] = {"queue": name, "kind": entity_type, "key": arguments.key}
     if arguments.verb == "bind":
-        attributes["arguments"] = dict(parse_argument(text) for text in arguments.argument) or None
+        attributes["arguments"] = dict(parse_assignment(text, JSON_SCALARS) for text in arguments.argument) or None
         attributes["replace"] = arguments.replace
     return attributes
 
 
-def parse_argument(text: str) -> tuple[str, Any]:
-    """Parse NAME=VALUE, reading VALUE as a JSON scalar if possible and as text otherwise."""
-    name, equals, value = text.partition("=")
-    if not equals or not name:
-        raise UsageError(f"--argument {text!r} is not NAME=VALUE")
-    try:
-        parsed = parse_json(value)
-    except ValueError:
-        return name, value
-    return name, value if isinstance(parsed, (list, dict)) else parsed
-
-
 def read_changes(path: str) -> dict[str, Any]:
-    """Read a rebind file."""
+    """Read a TOML or JSON file that lists the bindings to `add` and `remove`."""
     source = input_name(path)
     with open_input(path) as stream:
         parsed = _parse_changes(stream.read(), path, source)

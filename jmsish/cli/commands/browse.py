@@ -50,7 +50,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def is_missing(connection: jmsish.Connection, queue: jmsish.Queue) -> bool:
-    """Return whether the queue is known not to exist, in which case attaching a browser might create it.
+    """Return whether the queue is known not to exist. Browsing a missing queue might create it as a side effect.
 
     AMQP has no portable way to attach without creating a node, so only the bundled broker can be checked.
     """

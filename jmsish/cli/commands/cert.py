@@ -11,7 +11,7 @@ import datetime
 import ipaddress
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -32,14 +32,70 @@ COMMON_NAME_LENGTH: Final = 64
 
 _LABEL: Final = r"[A-Za-z0-9_](?:[A-Za-z0-9_-]*[A-Za-z0-9_])?"
 _HOST: Final = re.compile(rf"(?:\*\.)?{_LABEL}(?:\.{_LABEL})*")
-"""Rejects ports, network masks and spaces, which could never match a host name."""
+"""A host name, optionally with a wildcard. A certificate for a name with a port or a space would match nothing."""
 
 CLOCK_SKEW: Final = datetime.timedelta(hours=1)
 """Certificates are backdated by this much, for peers whose clocks are slow."""
 
+EPILOG = """\
+examples:
+  jmsish cert certs                                     a CA, and a certificate for this machine (localhost)
+  jmsish cert certs --host broker.example --host 10.0.0.7 --client alice
 
-def create_certificates(directory: str, hosts: Sequence[str], clients: Sequence[str], days: int) -> Iterator[str]:
-    """Write the certificates and keys, yielding a line of output for each pair."""
+Creates ca.pem and ca.key unless they exist, a new server.pem and server.key, and client-NAME.pem and
+client-NAME.key for each --client. Keys are readable only by their owner. To use them:
+
+  jmsish broker --cert certs/server.pem --key certs/server.key --port 5671
+  jmsish receive amqps://localhost orders --ca certs/ca.pem
+
+For development and tests only: anyone with ca.key can impersonate any host or user to peers that trust ca.pem.
+A running broker reloads server.pem automatically.
+"""
+DEFAULT_DAYS = 365
+
+
+def configure(parser: OneLineParser) -> None:
+    parser.set_command(
+        run, "Create a development certificate authority and issue certificates (requires the `cert` extra).", EPILOG
+    )
+    parser.add_argument("directory", metavar="DIRECTORY", help="output directory, created if necessary")
+    parser.add_argument(
+        "--host",
+        metavar="NAME",
+        action="append",
+        default=[],
+        help="host name or address of the broker (repeatable; default: localhost, 127.0.0.1 and ::1)",
+    )
+    parser.add_argument(
+        "--client",
+        metavar="USER",
+        action="append",
+        default=[],
+        help="also issue a client certificate for this user (repeatable)",
+    )
+    parser.add_argument(
+        "--days",
+        metavar="N",
+        type=positive_int,
+        default=DEFAULT_DAYS,
+        help=f"days of validity (default: {DEFAULT_DAYS})",
+    )
+
+
+def run(arguments: argparse.Namespace) -> int:
+    if find_spec("cryptography") is None:
+        raise CommandError("this command requires the cryptography package: pip install 'jmsish[cert]'")
+    for name in arguments.client:
+        if not name.isprintable() or not name or os.sep in name or name.startswith("."):
+            raise CommandError(f"invalid --client {name!r}: the name must be usable in a file name")
+    os.makedirs(arguments.directory, exist_ok=True)
+    hosts = arguments.host or ["localhost", "127.0.0.1", "::1"]
+    create_certificates(arguments.directory, hosts, arguments.client, arguments.days)
+    return 0
+
+
+def create_certificates(directory: str, hosts: Sequence[str], clients: Sequence[str], days: int) -> None:
+    """Issue and write the server and client certificates. Create the CA first if the directory has none."""
     from cryptography.x509.oid import ExtendedKeyUsageOID
 
     folder = Path(directory)
@@ -47,14 +103,14 @@ def create_certificates(directory: str, hosts: Sequence[str], clients: Sequence[
         authority, key = _read_authority(folder)
     else:
         authority, key = _new_authority()
-        yield from _write(folder, "ca", authority, key, "certificate authority")
+        _write(folder, "ca", authority, key, "certificate authority")
     server, server_key = _issue(
         authority, key, hosts[0], days, _alternative_names(hosts), ExtendedKeyUsageOID.SERVER_AUTH
     )
-    yield from _write(folder, "server", server, server_key, f"for {', '.join(hosts)}")
+    _write(folder, "server", server, server_key, f"for {', '.join(hosts)}")
     for user in clients:
         client, client_key = _issue(authority, key, user, days, None, ExtendedKeyUsageOID.CLIENT_AUTH)
-        yield from _write(folder, f"client-{user}", client, client_key, f"for the user {user}")
+        _write(folder, f"client-{user}", client, client_key, f"for the user {user}")
 
 
 def _read_authority(folder: Path) -> tuple[x509.Certificate, Key]:
@@ -96,7 +152,7 @@ def _issue(
     authority_key: Key,
     name: str,
     days: int,
-    names: x509.SubjectAlternativeName | None,
+    alternative_names: x509.SubjectAlternativeName | None,
     purpose: x509.ObjectIdentifier,
 ) -> tuple[x509.Certificate, Key]:
     from cryptography import x509
@@ -105,7 +161,7 @@ def _issue(
 
     key = ec.generate_private_key(ec.SECP256R1())
     # A host name that is too long for the common name appears only as a subject alternative name.
-    subject = _subject(name if names is None or len(name) <= COMMON_NAME_LENGTH else None)
+    subject = _subject(name if alternative_names is None or len(name) <= COMMON_NAME_LENGTH else None)
     base = _certificate_builder(subject, authority.subject, key, _expiry(days, authority))
     builder = (
         base.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -114,8 +170,8 @@ def _issue(
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority_key.public_key()), critical=False)
     )
-    if names is not None:
-        builder = builder.add_extension(names, critical=False)
+    if alternative_names is not None:
+        builder = builder.add_extension(alternative_names, critical=False)
     return builder.sign(authority_key, hashes.SHA256()), key
 
 
@@ -199,8 +255,8 @@ def _alternative_names(hosts: Sequence[str]) -> x509.SubjectAlternativeName:
     return x509.SubjectAlternativeName(names)
 
 
-def _write(folder: Path, name: str, certificate: x509.Certificate, key: Key, description: str) -> Iterator[str]:
-    """Write the key first, so that a broker that notices the new certificate also finds its key."""
+def _write(folder: Path, name: str, certificate: x509.Certificate, key: Key, description: str) -> None:
+    """Write NAME.key and NAME.pem, the key first so that a broker that notices the certificate also finds its key."""
     from cryptography.hazmat.primitives import serialization
 
     key_pem = key.private_bytes(
@@ -209,62 +265,4 @@ def _write(folder: Path, name: str, certificate: x509.Certificate, key: Key, des
     replace_file(os.fspath(folder / f"{name}.key"), key_pem.decode())
     certificate_pem = certificate.public_bytes(serialization.Encoding.PEM).decode()
     replace_file(os.fspath(folder / f"{name}.pem"), certificate_pem, mode=0o644)
-    yield f"{folder / name}.pem and .key: {description}"
-
-
-EPILOG = """\
-examples:
-  jmsish cert certs                                     a CA, and a certificate for this machine (localhost)
-  jmsish cert certs --host broker.example --host 10.0.0.7 --client alice
-
-Creates ca.pem and ca.key unless they exist, a new server.pem and server.key, and client-NAME.pem and
-client-NAME.key for each --client. Keys are readable only by their owner. To use them:
-
-  jmsish broker --cert certs/server.pem --key certs/server.key --port 5671
-  jmsish receive amqps://localhost orders --ca certs/ca.pem
-
-For development and tests only: anyone with ca.key can impersonate any host or user to peers that trust ca.pem.
-A running broker reloads server.pem automatically.
-"""
-DEFAULT_DAYS = 365
-
-
-def configure(parser: OneLineParser) -> None:
-    parser.set_command(
-        run, "Create a development certificate authority and issue certificates (requires the `cert` extra).", EPILOG
-    )
-    parser.add_argument("directory", metavar="DIRECTORY", help="output directory, created if necessary")
-    parser.add_argument(
-        "--host",
-        metavar="NAME",
-        action="append",
-        default=[],
-        help="host name or address of the broker (repeatable; default: localhost, 127.0.0.1 and ::1)",
-    )
-    parser.add_argument(
-        "--client",
-        metavar="USER",
-        action="append",
-        default=[],
-        help="also issue a client certificate for this user (repeatable)",
-    )
-    parser.add_argument(
-        "--days",
-        metavar="N",
-        type=positive_int,
-        default=DEFAULT_DAYS,
-        help=f"days of validity (default: {DEFAULT_DAYS})",
-    )
-
-
-def run(arguments: argparse.Namespace) -> int:
-    if find_spec("cryptography") is None:
-        raise CommandError("this command requires the cryptography package: pip install 'jmsish[cert]'")
-    for name in arguments.client:
-        if not name.isprintable() or not name or os.sep in name or name.startswith("."):
-            raise CommandError(f"invalid --client {name!r}: the name must be usable in a file name")
-    os.makedirs(arguments.directory, exist_ok=True)
-    hosts = arguments.host or ["localhost", "127.0.0.1", "::1"]
-    for line in create_certificates(arguments.directory, hosts, arguments.client, arguments.days):
-        print(line)
-    return 0
+    print(f"{folder / name}.pem and .key: {description}")

@@ -1,4 +1,4 @@
-"""`jmsish check`: run the conformance scenarios against a broker and print a scorecard."""
+"""`jmsish check`: test a broker with the scenarios of `jmsish.conformance` and print the results."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ examples:
   jmsish check amqp://localhost --only 'redelivery-*'  select scenarios by name
   jmsish check --list                                  list the scenarios
   jmsish check amqp://rabbit --queue scratch           for a broker that does not create queues automatically
-  jmsish check amqp://localhost --json > card.json
+  jmsish check amqp://localhost --json > results.json
 
+A scenario tests one JMS or AMQP rule, such as the order of redelivered messages.
 Each scenario uses its own queues and topics, named jmsish.check.*, and empties them afterwards. With --queue, all
 scenarios use that queue and DELETE ITS MESSAGES first. A scenario passes, fails, or is not supported by the broker.
 Exit status: 0 no failures, 1 a scenario failed or the broker is unreachable, 2 invalid usage.

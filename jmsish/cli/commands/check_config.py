@@ -22,14 +22,19 @@ from jmsish.cli.output import print_error, print_line
 from jmsish.embedded.listeners import check_exposure, create_tls
 from jmsish.sasl.scram import SCRAM_MECHANISMS
 
-OPEN = "open to all"
-_RIGHTS = tuple(right for right in PERMISSION_KEYS if right != "may_manage")  # may_manage has its own rows
+_OPEN_TO_ALL = "open to all"
+# may_manage is shown in the rows "management node" and "policy" instead.
+_PERMISSION_FLAGS = tuple(key for key in PERMISSION_KEYS if key != "may_manage")
 
 
 def check(
     path: str, config: Mapping[str, Any], user: str | None, host: str | None, vhost: str | None, store: str | None
 ) -> int:
-    """Print the errors or warnings, then the permissions of ``user``, if given. Return the exit status."""
+    """Print the errors or warnings for the configuration read from ``path``, and return the exit status.
+
+    If ``user`` is given, also print that user's permissions when connecting from ``host`` to ``vhost``. ``store`` is
+    the --store argument.
+    """
     try:
         remote_host = normalise_host(host or IN_PROCESS_HOST)
     except ValueError as error:
@@ -99,7 +104,7 @@ def _mechanism_warnings(broker: Broker) -> Iterable[str]:
 
 
 def _member_warnings(broker: Broker, users: set[str]) -> Iterable[str]:
-    """Warn about group members whose names look like misspelled user names."""
+    """Warn if a group lists an unknown user whose name resembles that of a known one."""
     for name, vhost in broker.config.vhosts.items():
         for group, settings in vhost.groups.items():
             for member in settings.users:
@@ -144,7 +149,7 @@ def _general_warnings(broker: Broker) -> Iterable[str]:
             defined = ", ".join(configured) or "none"
             yield f"link route {route.prefix!r} uses the undefined connector {route.connector!r} (defined: {defined})"
     if not config.vhosts:
-        yield f"no [vhosts]: the virtual host {next(iter(broker.admission.vhosts))!r} is implied, {OPEN}"
+        yield f"no [vhosts]: the virtual host {next(iter(broker.admission.vhosts))!r} is implied, {_OPEN_TO_ALL}"
         return
     if broker.admission.default_vhost is None:
         yield f"the default virtual host {config.default_vhost!r} is not defined; unknown host names are denied"
@@ -157,24 +162,24 @@ def _vhost_warnings(prefix: str, vhost: VhostSettings) -> Iterable[str]:
     if not vhost.groups:
         yield f"{prefix}] has no groups, so all connections to it are denied"
     elif vhost.groups.get(DEFAULT) is IMPLICIT_GROUP:
-        yield f"{prefix}] allows unknown users and has no group {DEFAULT!r}: one is implied, {OPEN}"
+        yield f"{prefix}] allows unknown users and has no group {DEFAULT!r}: one is implied, {_OPEN_TO_ALL}"
     for group, settings in vhost.groups.items():
         section_name = f"{prefix}.groups.{group}]"
         if not settings.remote_hosts.texts:
             yield f"{section_name} has no remote_hosts, so its users cannot connect"
         for role, access in (("source", settings.sources), ("target", settings.targets)):
-            for item in filter(_is_pattern, access.items):
+            for item in filter(_has_hash_wildcard, access.items):
                 yield f"{section_name} {role}s treats the '#' in {item!r} literally; did you mean {role}_pattern?"
             for pattern in access.patterns:
-                for word in filter(_is_near_wildcard, address_words(pattern)):
+                for word in filter(_is_wildcard_within_word, address_words(pattern)):
                     yield f"{section_name} {role}_pattern {pattern!r} treats {word!r} literally (not a wildcard)"
 
 
-def _is_pattern(item: str) -> bool:
+def _has_hash_wildcard(item: str) -> bool:
     return ANY in address_words(item)
 
 
-def _is_near_wildcard(word: str) -> bool:
+def _is_wildcard_within_word(word: str) -> bool:
     return len(word) > 1 and (ONE in word or ANY in word)
 
 
@@ -212,7 +217,7 @@ def _permission_rows(permissions: Permissions, group: GroupSettings) -> Iterable
         yield name, "no limit" if limit is None else "none" if limit == 0 else str(limit)
     for name, access in (("receives from", group.sources), ("sends to", group.targets)):
         yield name, ", ".join(access.patterns or access.items).replace("${user}", permissions.user) or "nowhere"
-    for name in ("allow_anonymous_sender", "allow_dynamic_source", "allow_user_id_proxy", *_RIGHTS):
+    for name in ("allow_anonymous_sender", "allow_dynamic_source", "allow_user_id_proxy", *_PERMISSION_FLAGS):
         yield name, "yes" if getattr(permissions, name) else "no"
     can_send, can_receive = (
         permissions.may_use_management(access) for access in (permissions.targets, permissions.sources)

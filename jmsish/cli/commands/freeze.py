@@ -22,14 +22,14 @@ from jmsish.cli.signals import handle_signals
 EPILOG = """\
 examples:
   jmsish freeze amqp://localhost orders -- ./backup.sh            freeze while the command runs; return its status
-  jmsish freeze amqp://localhost orders prices --hold 300         freeze until interrupted or standard input ends
+  jmsish freeze amqp://localhost orders prices --max-hold 300     freeze until interrupted or standard input ends
   jmsish freeze amqp://localhost orders --rebind switch.toml -- ./drain-blue.sh
 
 Messages sent to a frozen exchange wait in order and are routed first when the freeze ends. Binding changes by
 other clients wait too. Queues keep delivering, and accept messages that are sent to them directly.
 
 --rebind takes a file in the format of `jmsish rebind`; with several exchanges, each entry needs an 'exchange' key.
-The changes apply before any waiting message is routed. They are discarded if COMMAND fails or --hold expires.
+The changes apply before any waiting message is routed. They are discarded if COMMAND fails or --max-hold expires.
 The freeze always ends when this process exits.
 """
 
@@ -39,14 +39,13 @@ def configure(parser: OneLineParser) -> None:
         run, "Pause exchanges while a command runs, or until an interrupt or the end of standard input.", EPILOG
     )
     parser.usage = "jmsish freeze [options] URL EXCHANGE [EXCHANGE ...] [-- COMMAND ...]"
-    parser.takes_command = True
+    parser.takes_trailing_command = True
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("exchanges", metavar="EXCHANGE", nargs="+", help="NAME or exchange://NAME")
     parser.add_argument("--timeout", metavar="S", type=seconds, help="fail if not frozen within S seconds")
     parser.add_argument(
         "--max-hold",
         "--hold",
-        dest="hold",
         metavar="S",
         type=seconds,
         help="seconds after which the broker ends the freeze (default: 30)",
@@ -56,45 +55,50 @@ def configure(parser: OneLineParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    if arguments.hold == 0:
-        raise UsageError("--hold must be more than 0 seconds")
-    staged = {} if arguments.rebind is None else read_changes(arguments.rebind)
+    if arguments.max_hold == 0:
+        raise UsageError("--max-hold must be more than 0 seconds")
+    changes = {} if arguments.rebind is None else read_changes(arguments.rebind)
     attributes: dict[str, Any] = {"exchanges": [exchange_name(text) for text in arguments.exchanges]}
-    attributes.update({"timeout": arguments.timeout} if arguments.timeout is not None else {})
-    attributes.update({"max_hold": arguments.hold} if arguments.hold is not None else {})
+    if arguments.timeout is not None:
+        attributes["timeout"] = arguments.timeout
+    if arguments.max_hold is not None:
+        attributes["max_hold"] = arguments.max_hold
     with connect(arguments) as connection, open_management(connection) as management:
         response = management.request("FREEZE", "exchange", attributes, extra_timeout=arguments.timeout)
-        freeze = ActiveFreeze(management, str(response["lease"]), staged)
+        freeze = ActiveFreeze(management, str(response["lease"]), changes)
         if arguments.command:
             return run_while_frozen(arguments.command, freeze)
         interrupted = wait_for_end(
             f"frozen: {printable(', '.join(response['exchanges']))}", float(response["max_hold"])
         )
         freeze.release(commit=not interrupted)
-    return 128 + signal.SIGINT if interrupted and staged else 0
+    return 128 + signal.SIGINT if interrupted and changes else 0
 
 
 class ActiveFreeze:
-    """An active freeze and the binding changes staged for its end."""
+    """A freeze that the broker has granted, identified by ``lease``, and the binding changes to apply when it ends."""
 
-    def __init__(self, management: ManagementClient, lease: str, staged: dict[str, Any]) -> None:
+    def __init__(self, management: ManagementClient, lease: str, changes: dict[str, Any]) -> None:
         self._management = management
         self._lease = lease
-        self.staged = staged
+        self.changes = changes
 
     def release(self, *, commit: bool) -> None:
-        """End the freeze. Raises `CommandError` if it already expired, since routing then resumed too early."""
-        if commit or not self.staged:
-            self._management.request("THAW", "exchange", {"lease": self._lease, **self.staged})
+        """End the freeze, applying the binding changes if ``commit`` is true.
+
+        Raises `CommandError` if the freeze has already expired, since routing then resumed too early.
+        """
+        if commit or not self.changes:
+            self._management.request("THAW", "exchange", {"lease": self._lease, **self.changes})
         else:
             self._management.request("CANCEL", "exchange", {"lease": self._lease})
 
 
 def run_while_frozen(command: Sequence[str], freeze: ActiveFreeze) -> int:
-    """Run a command and return its exit status, or 128 plus the number of the signal that killed it."""
+    """Run a command, then end the freeze. Return the command's exit status, or 128 + N if signal N killed it."""
     status = subprocess.call(command)
     status = 128 - status if status < 0 else status
-    if status and freeze.staged:
+    if status and freeze.changes:
         print_error(f"{command[0]} exited with status {status}; the bindings are unchanged")
     try:
         freeze.release(commit=not status)
@@ -111,7 +115,7 @@ def wait_for_end(line: str, max_hold: float) -> bool:
         ended = threading.Event()
 
         def read() -> None:
-            drain_stdin()
+            discard_stdin()
             ended.set()
             signals.stop()
 
@@ -120,7 +124,7 @@ def wait_for_end(line: str, max_hold: float) -> bool:
         return signals.wait(max_hold) and not ended.is_set()
 
 
-def drain_stdin() -> None:
+def discard_stdin() -> None:
     """Read standard input to its end.
 
     This bypasses the buffer of `sys.stdin`, whose lock a daemon thread must not hold when the interpreter exits.

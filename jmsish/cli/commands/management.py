@@ -6,13 +6,12 @@ import argparse
 import json
 from typing import Any
 
-from jmsish.cli.bodies import parse_json
 from jmsish.cli.connection import add_connection_arguments, connect
-from jmsish.cli.errors import UsageError
 from jmsish.cli.management import ManagementClient, open_management
 from jmsish.cli.output import print_line, printable
-from jmsish.cli.parsing import OneLineParser, parse_entity
+from jmsish.cli.parsing import OneLineParser, parse_assignment, parse_entity
 
+# The tables that `list` prints: the attributes to show for each entity type.
 BROKER_COLUMNS = {
     "queue": ("name", "depth", "available", "acquired", "consumer_count", "enqueued", "dequeued", "dead_lettered"),
     "exchange": ("name", "exchange_type", "bindings", "received", "routed", "dropped", "rejected", "released"),
@@ -44,7 +43,7 @@ EPILOG = """\
 examples:
   jmsish list amqp://localhost                                   queues, exchanges, bindings and subscriptions
   jmsish list amqp://router                                      routers, neighbours, addresses, connections and links
-  jmsish list amqp://localhost --policy                          limits and denial counts
+  jmsish list amqp://localhost --policy                          connection limits and how often they were hit
   jmsish create amqp://localhost orders max_delivery_attempts=5 dead_letter=orders.dead
   jmsish update amqp://localhost orders max_messages=10000 overflow=block
   jmsish create amqp://localhost topic://prices
@@ -65,12 +64,16 @@ def configure(parser: OneLineParser) -> None:
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     if verb == "list":
         parser.add_argument("--json", action="store_true", help="print all attributes, one JSON object per line")
-        parser.add_argument("--policy", action="store_true", help="list virtual hosts, groups and denial counts")
+        parser.add_argument("--policy", action="store_true", help="list virtual hosts, user groups and their limits")
+    elif verb == "purge":
+        parser.add_argument("destination", metavar="QUEUE", help="queue://NAME or NAME")
     else:
         help_text = "queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue"
         parser.add_argument("destination", metavar="DESTINATION", help=help_text)
     if verb in ("create", "update"):
-        parser.add_argument("settings", metavar="NAME=VALUE", nargs="*", help="queue or exchange settings")
+        parser.add_argument(
+            "settings", metavar="NAME=VALUE", nargs="*", help="queue or exchange settings, as in the configuration file"
+        )
     add_connection_arguments(parser)
 
 
@@ -85,22 +88,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 def change_entity(management: ManagementClient, arguments: argparse.Namespace) -> None:
     entity_type, name = parse_entity(arguments.destination)
-    settings = dict(parse_setting(text) for text in getattr(arguments, "settings", ()))
+    settings = dict(parse_assignment(text, (bool, int, float)) for text in getattr(arguments, "settings", ()))
     response = management.request(arguments.verb.upper(), entity_type, settings, name=name)
     if arguments.verb == "purge":
         print(f"{response['purged']} removed from {entity_type}://{printable(name)}", flush=True)
-
-
-def parse_setting(text: str) -> tuple[str, Any]:
-    """Parse NAME=VALUE, reading VALUE as a number or boolean if possible."""
-    name, equals, value = text.partition("=")
-    if not equals or not name:
-        raise UsageError(f"{text!r} is not NAME=VALUE")
-    try:
-        parsed = parse_json(value)
-    except ValueError:
-        return name, value
-    return name, parsed if isinstance(parsed, (bool, int, float)) else value
 
 
 def list_entities(management: ManagementClient, policy: bool, *, as_json: bool) -> None:

@@ -8,13 +8,7 @@ import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.output import MessageWriter, message_writer
-from jmsish.cli.parsing import (
-    OneLineParser,
-    non_negative_int,
-    parse_destination,
-    positive_int,
-    seconds,
-)
+from jmsish.cli.parsing import OneLineParser, non_negative_int, parse_destination, positive_int, seconds
 
 EPILOG = """\
 examples:
@@ -67,7 +61,7 @@ def run(arguments: argparse.Namespace) -> int:
     write = message_writer(as_json=arguments.json, file=arguments.file)
     with connect(arguments) as connection:
         session = open_session(connection, arguments)
-        consumer = session.create_consumer(source, arguments.selector, prefetch=prefetch(arguments))
+        consumer = session.create_consumer(source, arguments.selector, prefetch=choose_prefetch(arguments))
         consumer.include_unreadable = arguments.include_unreadable
         received = receive_all(session, consumer, write, arguments)
         if arguments.rollback:
@@ -87,8 +81,8 @@ def open_session(connection: jmsish.Connection, arguments: argparse.Namespace) -
     return connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
 
 
-def prefetch(arguments: argparse.Namespace) -> int | None:
-    """Limit the prefetch to the message count, since prefetched messages are unavailable to other consumers."""
+def choose_prefetch(arguments: argparse.Namespace) -> int | None:
+    """Default the prefetch to at most --count, since prefetched messages are unavailable to other consumers."""
     requested: int | None = arguments.prefetch
     if requested is None and arguments.count is not None:
         return min(int(arguments.count), 1000)
@@ -98,6 +92,7 @@ def prefetch(arguments: argparse.Namespace) -> int | None:
 def receive_all(
     session: jmsish.Session, consumer: jmsish.MessageConsumer, write: MessageWriter, arguments: argparse.Namespace
 ) -> int:
+    """Write and acknowledge messages until --count or --timeout is reached. Return their number."""
     received = 0
     while arguments.count is None or received < arguments.count:
         message = consumer.receive(timeout=arguments.timeout)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import IO, Any
 
 import jmsish
-from jmsish.cli import bodies
+from jmsish.cli import message_format
 from jmsish.cli.connection import add_connection_arguments, connect, send_confirmed
 from jmsish.cli.errors import FAILURES, CommandError, UsageError, describe
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
@@ -52,10 +52,12 @@ def configure(parser: OneLineParser) -> None:
     parser.add_argument("--text", action="store_true", help="send --file as a text message")
     parser.add_argument("--json", action="store_true", help="parse each line as a JSON body")
     parser.add_argument("--envelope", action="store_true", help="parse each line as output of `receive --json`")
-    parser.add_argument("--property", metavar="NAME[:TYPE]=VALUE", action="append", default=[], help="set a property")
-    parser.add_argument("--header", metavar="NAME=VALUE", action="append", default=[], help="set a header")
+    parser.add_argument(
+        "--property", metavar="NAME[:TYPE]=VALUE", action="append", default=[], help="set a property (repeatable)"
+    )
+    parser.add_argument("--header", metavar="NAME=VALUE", action="append", default=[], help="set a header (repeatable)")
     parser.add_argument("--count", metavar="N", type=positive_int, default=1, help="send everything N times")
-    parser.add_argument("--transacted", action="store_true", help="send in a transaction")
+    parser.add_argument("--transacted", action="store_true", help="send everything in one transaction")
     parser.add_argument(
         "--batch", metavar="N", type=positive_int, help="commit every N messages (implies --transacted)"
     )
@@ -76,17 +78,17 @@ class Outgoing:
 
     message: jmsish.Message
     headers: dict[str, str] = field(default_factory=dict)
-    """Headers by their command-line names."""
+    """The headers of an envelope, by their --header names."""
     stream: IO[bytes] | None = None
     """Supplies the body, if it is streamed."""
     location: str = ""
-    """The file and line that it came from, as a prefix for errors."""
+    """The file and line that the message came from, as a prefix for errors."""
 
 
 def run(arguments: argparse.Namespace) -> int:
     check_arguments(arguments)
-    properties = dict(bodies.parse_property(text) for text in arguments.property)
-    headers = dict(bodies.parse_header(text) for text in arguments.header)
+    properties = dict(message_format.parse_property(text) for text in arguments.property)
+    headers = dict(message_format.parse_header(text) for text in arguments.header)
     try:
         apply_headers(jmsish.Message(), headers)  # report an invalid value before connecting
     except ValueError as error:
@@ -171,6 +173,7 @@ def open_messages(arguments: argparse.Namespace, stack: ExitStack) -> Iterator[O
 
 
 def read_messages(stream: IO[bytes], path: str, arguments: argparse.Namespace) -> Iterator[Outgoing]:
+    """Yield the messages in the input, reading it --count times."""
     start = stream.tell() if arguments.count > 1 else 0
     # An envelope holds a whole message, and any message that was saved must be readable again.
     max_length = arguments.max_line_length or (None if arguments.envelope else MAX_LINE_LENGTH)
@@ -189,15 +192,17 @@ def read_messages(stream: IO[bytes], path: str, arguments: argparse.Namespace) -
 
 
 def parse_lines(lines: Iterable[tuple[str, str]], arguments: argparse.Namespace) -> Iterator[Outgoing]:
-    """Convert pairs of a location and a text to messages."""
+    """Convert (location, text) pairs to messages. The location prefixes any error."""
     for location, text in lines:
         if (arguments.json or arguments.envelope) and not text.strip():
             continue
         try:
             if arguments.envelope:
-                message, headers = bodies.parse_envelope(text)
+                message, headers = message_format.parse_envelope(text)
+            elif arguments.json:
+                message, headers = message_format.parse_json_message(text), {}
             else:
-                message, headers = bodies.parse_json_message(text) if arguments.json else jmsish.TextMessage(text), {}
+                message, headers = jmsish.TextMessage(text), {}
         except (ValueError, jmsish.MessageFormatError) as error:
             raise CommandError(f"{location}{error}") from error
         except RecursionError:
@@ -206,7 +211,7 @@ def parse_lines(lines: Iterable[tuple[str, str]], arguments: argparse.Namespace)
 
 
 def apply_headers(message: jmsish.Message, headers: dict[str, str]) -> dict[str, Any]:
-    """Set the headers that belong to the message, and return the others as arguments for `send`."""
+    """Set the headers that belong to the message, and return the others as arguments for `producer.send`."""
     options: dict[str, Any] = {}
     for name, value in headers.items():
         try:
@@ -223,31 +228,31 @@ def apply_headers(message: jmsish.Message, headers: dict[str, str]) -> dict[str,
                 case "content-encoding":
                     message.content_encoding = value or None
                 case "priority":
-                    options["priority"] = priority(value)
+                    options["priority"] = parse_priority(value)
                 case "time-to-live" | "delivery-delay":
-                    options[name.replace("-", "_")] = duration(value)
+                    options[name.replace("-", "_")] = parse_duration(value)
                 case "delivery-mode":
-                    options["delivery_mode"] = delivery_mode(value)
+                    options["delivery_mode"] = parse_delivery_mode(value)
         except (ValueError, jmsish.MessageFormatError) as error:
             raise ValueError(f"header {name}: {error}") from error
     return options
 
 
-def priority(text: str) -> int:
+def parse_priority(text: str) -> int:
     with suppress(ValueError):
         if float(text) in range(10):  # some JSON writers turn 7 into 7.0
             return int(float(text))
     raise ValueError(f"{text!r} is not an integer from 0 to 9")
 
 
-def duration(text: str) -> float:
+def parse_duration(text: str) -> float:
     try:
         return float(text)
     except ValueError:
         raise ValueError(f"{text!r} is not a number of seconds") from None
 
 
-def delivery_mode(text: str) -> jmsish.DeliveryMode:
+def parse_delivery_mode(text: str) -> jmsish.DeliveryMode:
     modes = {"persistent": jmsish.DeliveryMode.PERSISTENT, "non-persistent": jmsish.DeliveryMode.NON_PERSISTENT}
     if text not in modes:
         raise ValueError(f"{text!r} is neither persistent nor non-persistent")

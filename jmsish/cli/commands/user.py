@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 import getpass
 import sys
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from jmsish._textio import TextError, read_lines, read_text
 from jmsish.broker.config.credentials import User, UserDirectory
@@ -71,24 +72,19 @@ def passwd(arguments: argparse.Namespace) -> int:
 
 def _set_password(arguments: argparse.Namespace, *, new: bool) -> int:
     user = create_user(arguments.name, ask_password(twice=True), iterations=arguments.iterations)
-
-    def store(users: UserTable) -> None:
+    with edit_users(arguments.file) as users:
         if new:
             _require_absent(users, arguments)
         existing = users.get(arguments.name)
         users[arguments.name] = User(None, user.keys, existing.certificate if existing is not None else None)
-
-    edit_users(arguments.file, store)
     print(f"{'added' if new else 'updated'} {printable(arguments.name)} in {arguments.file}")
     return 0
 
 
 def remove(arguments: argparse.Namespace) -> int:
-    def delete(users: UserTable) -> None:
+    with edit_users(arguments.file) as users:
         _require_present(users, arguments)
         del users[arguments.name]
-
-    edit_users(arguments.file, delete)
     print(f"removed {printable(arguments.name)} from {arguments.file}")
     return 0
 
@@ -96,6 +92,7 @@ def remove(arguments: argparse.Namespace) -> int:
 def verify(arguments: argparse.Namespace) -> int:
     users = UserDirectory(read_users(arguments.file))
     result = users.check(arguments.name, ask_password(twice=False))
+    # Checking a salted key is slow, so `check` returns that work as a function.
     if (result() if callable(result) else result) is None:
         raise CommandError("incorrect user name or password")  # does not reveal whether the user exists
     print("the password is correct")
@@ -140,16 +137,17 @@ def read_users(path: str, *, missing_ok: bool = False) -> UserTable:
         raise CommandError(f"{path}: {error}") from None
 
 
-def edit_users(path: str, edit: Callable[[UserTable], None]) -> None:
-    """Read, edit and replace the file while holding its lock."""
+@contextmanager
+def edit_users(path: str) -> Iterator[UserTable]:
+    """Lock the file and yield its users for editing. Write them back unless the block raises."""
     with lock_for_update(path):
         users = read_users(path, missing_ok=True)
-        edit(users)
+        yield users
         replace_file(path, format_users(users))
 
 
 def ask_password(*, twice: bool) -> str:
-    """Prompt on the terminal, or read the first line of standard input if that is redirected."""
+    """Prompt on the terminal, or read the first line of standard input if it is not a terminal."""
     if not sys.stdin.isatty():
         try:
             return next(read_lines(sys.stdin.buffer, legacy=False, translate_newlines=False), "").rstrip("\r\n")

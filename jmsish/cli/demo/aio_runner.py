@@ -11,7 +11,7 @@ from jmsish.cli.demo.workflow import (
     Action,
     CloseConsumer,
     Commit,
-    Cut,
+    CutConnection,
     Delivery,
     Drain,
     Open,
@@ -27,7 +27,7 @@ from jmsish.testing import cut
 
 
 class AioRunner:
-    """Executes actions on one transacted session. Each `Open` replaces the connection."""
+    """Executes the actions of a `workflow` generator on one transacted session."""
 
     connection: jmsish.aio.Connection
     session: jmsish.aio.Session
@@ -39,7 +39,7 @@ class AioRunner:
         self.is_open = False
 
     async def execute(self, workflow: Workflow) -> None:
-        """Perform each action that the workflow generator yields, and pass the result or error back to it."""
+        """Perform each action that the generator yields, and pass the result or error back to it."""
         try:
             action = next(workflow)
             while True:
@@ -73,10 +73,10 @@ class AioRunner:
             case CloseConsumer(consumer):
                 await self.consumers.pop(consumer).close()
             case OpenConsumer(consumer):
-                self.consumers[consumer] = await self._consumer(self.run.queues.orders)
+                self.consumers[consumer] = await self._create_consumer(self.run.queues.orders)
             case Open(names):
                 await self._open(names)
-            case Cut():
+            case CutConnection():
                 cut(self.connection)
             case Peek():
                 return await self._peek()
@@ -90,9 +90,9 @@ class AioRunner:
         self.is_open = True
         self.session = await self.connection.create_session(transacted=True)
         self.producers.clear()
-        self.consumers = {name: await self._consumer(self.run.queues.orders) for name in names}
+        self.consumers = {name: await self._create_consumer(self.run.queues.orders) for name in names}
 
-    async def _consumer(self, queue: str) -> jmsish.aio.MessageConsumer:
+    async def _create_consumer(self, queue: str) -> jmsish.aio.MessageConsumer:
         return await self.session.create_consumer(self.session.create_queue(queue))
 
     async def _producer(self, queue: str) -> jmsish.aio.MessageProducer:
@@ -114,10 +114,12 @@ class AioRunner:
 
     async def _drain(self, queue: str, expected: int) -> list[Delivery]:
         received: list[Delivery] = []
-        async with await self._consumer(queue) as consumer:
+        async with await self._create_consumer(queue) as consumer:
             while True:
-                waits = len(received) < expected
-                message = await (consumer.receive(timeout=POLL_SECONDS * 4) if waits else consumer.receive_no_wait())
+                is_expected = len(received) < expected
+                message = await (
+                    consumer.receive(timeout=POLL_SECONDS * 4) if is_expected else consumer.receive_no_wait()
+                )
                 if message is None:
                     break
                 received.append(self.run.to_delivery(message))
@@ -125,16 +127,6 @@ class AioRunner:
                     await self.session.commit()
             await self.session.commit()
         return received
-
-
-class ReportingRunner(AioRunner):
-    """Reports progress after each commit and rollback."""
-
-    async def perform(self, action: Action) -> Any:
-        result = await super().perform(action)
-        if isinstance(action, (Commit, Rollback)):
-            self.run.report(self.run.tracker)
-        return result
 
 
 async def perform(run: Run) -> None:
@@ -145,7 +137,7 @@ async def perform(run: Run) -> None:
         return producer.exception() if producer.done() and not producer.cancelled() else None
 
     try:
-        await ReportingRunner(run).execute(run.worker_workflow(producer_error))
+        await AioRunner(run).execute(run.worker_workflow(producer_error))
         await asyncio.wait_for(producer, run.timeout)
     finally:
         producer.cancel()

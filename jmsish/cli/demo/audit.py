@@ -20,17 +20,14 @@ from jmsish.cli.demo.plan import Plan
 
 @dataclass
 class OrderTracker:
-    """Running totals of the demo.
-
-    ``head`` is the next order expected. ``broker_limit`` is True if the broker, rather than the demo, dead-letters
-    an order after ``max_attempts``.
-    """
+    """Checks each delivery and keeps the running totals. Orders are identified by their number, counted from 1."""
 
     total: int
     max_attempts: int
-    broker_limit: bool = True
+    broker_dead_letters: bool = True
+    """Whether the broker dead-letters an order after ``max_attempts``. If not, the worker does."""
     sent: int = 0
-    head: int = 1
+    next_order: int = 1
     redelivered: int = 0
     rollbacks: int = 0
     processed: int = 0
@@ -38,30 +35,34 @@ class OrderTracker:
     consumers_closed: int = 0
     out_of_order: int = 0
     wrong_count: int = 0
-    attempts: dict[int, int] = field(default_factory=dict)
-    cut_at: list[int] = field(default_factory=list)
+    failures: dict[int, int] = field(default_factory=dict)
+    """The number of rollbacks of each order."""
+    cut_orders: list[int] = field(default_factory=list)
+    """The orders during which the connection was cut."""
     notes: list[str] = field(default_factory=list)
 
     @property
     def connections_cut(self) -> int:
-        return len(self.cut_at)
+        return len(self.cut_orders)
 
     @property
     def done(self) -> bool:
-        return self.head > self.total
+        return self.next_order > self.total
 
     def attempt_of(self, number: int) -> int:
         """Return the number of the order's current attempt, counted from 1."""
-        return self.attempts.get(number, 0) + 1
+        return self.failures.get(number, 0) + 1
 
     def delivered(self, number: int, count: int, redelivered: bool) -> None:
-        failures = self.attempts.get(number, 0)
+        """Record a delivery, and check its position, its delivery count and its redelivered flag."""
+        failures = self.failures.get(number, 0)
         if failures:
             self.redelivered += 1
-        if number != self.head:
+        if number != self.next_order:
             self.out_of_order += 1
-            self.add_note(f"received order {number} but expected order {self.head}{self._delivery_limit_hint()}")
-        tolerance = sum(number > cut for cut in self.cut_at)
+            self.add_note(f"received order {number} but expected order {self.next_order}{self._delivery_limit_hint()}")
+        # Each connection failure may have raised the count of the later orders, which could have been prefetched.
+        tolerance = sum(number > cut for cut in self.cut_orders)
         if not failures + 1 <= count <= failures + 1 + tolerance or redelivered != (count > 1):
             self.wrong_count += 1
             self.add_note(
@@ -69,22 +70,22 @@ class OrderTracker:
             )
 
     def _delivery_limit_hint(self) -> str:
-        failures = self.attempts.get(self.head, 0)
-        if self.broker_limit or not failures:
+        failures = self.failures.get(self.next_order, 0)
+        if self.broker_dead_letters or not failures:
             return ""
         return f", which was rolled back {failures} times; the broker's delivery limit may be below --max-attempts"
 
     def rolled_back(self, number: int) -> None:
         """Record a rollback, whether by the worker or by the broker after a connection failure."""
         self.rollbacks += 1
-        self.attempts[number] = self.attempts.get(number, 0) + 1
-        if self.broker_limit and self.attempts[number] >= self.max_attempts:
+        self.failures[number] = self.failures.get(number, 0) + 1
+        if self.broker_dead_letters and self.failures[number] >= self.max_attempts:
             self.dead_lettered += 1
             self._finish(number)
 
     def connection_cut(self, number: int) -> None:
-        """Record a connection failure during this order, which may raise the delivery count of prefetched orders."""
-        self.cut_at.append(number)
+        """Record a connection failure while this order was being processed."""
+        self.cut_orders.append(number)
         self.rolled_back(number)
 
     def committed(self, number: int, *, dead: bool = False) -> None:
@@ -96,7 +97,7 @@ class OrderTracker:
 
     def _finish(self, number: int) -> None:
         # Never move backwards, or one reordering would be reported again for every later order.
-        self.head = max(self.head, number + 1)
+        self.next_order = max(self.next_order, number + 1)
 
     def add_note(self, text: str) -> None:
         """Keep a note for the final report, up to a limit that fits on a screen."""
@@ -114,41 +115,59 @@ class FinalMessage:
 
 @dataclass(frozen=True)
 class Audit:
-    """The totals of a run. `holds` is True if all checks passed."""
+    """The totals of a finished run."""
 
     sent: int
     processed: int
     dead_lettered: int
     redelivered: int
     lost: int
-    doubled: int
+    duplicated: int
     out_of_order: int
     wrong_count: int
     altered: int
+    """Final messages whose body does not match their order."""
     misrouted: int
+    """Failing orders that have a result, and other orders that were dead-lettered with attempts left."""
     left_over: int
+    """Orders that were still on the order queue."""
     rollbacks: int
     consumers_closed: int
     connections_cut: int
     total: int
     strict_counts: bool = True
-    notes: tuple[str, ...] = field(default=())
+    """Whether a wrong delivery count fails the audit. Brokers differ in how they count."""
+    notes: tuple[str, ...] = ()
 
     @property
-    def holds(self) -> bool:
-        errors = self.lost + self.doubled + self.out_of_order + self.altered + self.misrouted + self.left_over
+    def passed(self) -> bool:
+        errors = self.lost + self.duplicated + self.out_of_order + self.altered + self.misrouted + self.left_over
         if self.strict_counts:
             errors += self.wrong_count
         return errors == 0 and self.sent == self.total == self.processed + self.dead_lettered
 
     def as_json(self, **extra: object) -> str:
-        names = ("sent", "processed", "dead_lettered", "redelivered", "lost", "doubled", "out_of_order", "wrong_count",
-                 "altered", "left_over", "rollbacks", "consumers_closed", "connections_cut")  # fmt: skip
-        return json.dumps({**{name: getattr(self, name) for name in names}, "holds": self.holds, **extra})
+        totals = {
+            "sent": self.sent,
+            "processed": self.processed,
+            "dead_lettered": self.dead_lettered,
+            "redelivered": self.redelivered,
+            "lost": self.lost,
+            "doubled": self.duplicated,
+            "out_of_order": self.out_of_order,
+            "wrong_count": self.wrong_count,
+            "altered": self.altered,
+            "left_over": self.left_over,
+            "rollbacks": self.rollbacks,
+            "consumers_closed": self.consumers_closed,
+            "connections_cut": self.connections_cut,
+            "holds": self.passed,
+        }
+        return json.dumps(totals | extra)
 
 
-def inversions(numbers: Sequence[int]) -> int:
-    """Count the numbers that follow a higher one. An immediate repeat is a duplicate, not an inversion."""
+def count_inversions(numbers: Sequence[int]) -> int:
+    """Count the numbers that are lower than an earlier one."""
     highest = 0
     wrong = 0
     for number in numbers:
@@ -167,7 +186,7 @@ def compare(
     *,
     strict_counts: bool = True,
 ) -> Audit:
-    """Compare the final messages with the orders. Wrong delivery counts fail the audit only with ``strict_counts``."""
+    """Compare the orders with the messages found on the result, dead-letter and order queues after the run."""
     known = {order.number: order.digest for order in orders}
     good_results = [message.number for message in results if known.get(message.number) == message.digest]
     good_dead = [message.number for message in dead if known.get(message.number) == message.digest]
@@ -179,8 +198,8 @@ def compare(
         dead_lettered=len(set(good_dead)),
         redelivered=tracker.redelivered,
         lost=sum(occurrences[number] == 0 for number in sent),
-        doubled=sum(count - 1 for count in occurrences.values()),
-        out_of_order=tracker.out_of_order + inversions(good_results) + inversions(good_dead),
+        duplicated=sum(count - 1 for count in occurrences.values()),
+        out_of_order=tracker.out_of_order + count_inversions(good_results) + count_inversions(good_dead),
         wrong_count=tracker.wrong_count,
         altered=len(results) + len(dead) - len(good_results) - len(good_dead),
         misrouted=_count_misrouted(plan, tracker, good_results, good_dead),
@@ -195,46 +214,6 @@ def compare(
 
 
 def _count_misrouted(plan: Plan, tracker: OrderTracker, results: Sequence[int], dead: Sequence[int]) -> int:
-    """Count failing orders that have a result, and good orders that were dead-lettered with attempts left."""
     wrongly_processed = sum(plan.fails(number) for number in results)
-    early = sum(not plan.fails(number) and tracker.attempts.get(number, 0) < plan.max_attempts for number in set(dead))
+    early = sum(not plan.fails(number) and tracker.failures.get(number, 0) < plan.max_attempts for number in set(dead))
     return wrongly_processed + early
-
-
-def table_rows(audit: Audit) -> list[tuple[str, str, str]]:
-    """Return (label, count, verdict) rows. The verdict is empty for purely informational counts."""
-    check = {True: "ok", False: "WRONG"}
-    balanced = audit.sent == audit.processed + audit.dead_lettered
-    rows = [
-        ("sent", audit.sent, check[audit.sent == audit.total]),
-        ("processed once", audit.processed, ""),
-        ("dead-lettered", audit.dead_lettered, check[not audit.misrouted]),
-        ("processed + dead-lettered", audit.processed + audit.dead_lettered, check[balanced]),
-        ("transactions rolled back", audit.rollbacks, ""),
-        ("redeliveries", audit.redelivered, ""),
-        ("consumers closed in mid-transaction", audit.consumers_closed, ""),
-        ("connections cut in mid-transaction", audit.connections_cut, ""),
-        ("lost", audit.lost, check[audit.lost == 0]),
-        ("duplicated", audit.doubled, check[audit.doubled == 0]),
-        ("out of order", audit.out_of_order, check[audit.out_of_order == 0]),
-        ("wrong delivery count", audit.wrong_count, _count_verdict(audit)),
-    ]
-    if audit.altered:
-        rows.append(("altered in transit", audit.altered, "WRONG"))
-    if audit.left_over:
-        rows.append(("left on the queue", audit.left_over, "WRONG"))
-    return [(name, f"{figure:,}", verdict) for name, figure, verdict in rows]
-
-
-def _count_verdict(audit: Audit) -> str:
-    if audit.wrong_count == 0:
-        return "ok"
-    return "WRONG" if audit.strict_counts else "broker-specific"
-
-
-def plain_table(rows: Sequence[tuple[str, str, str]]) -> str:
-    """Format the table in ASCII."""
-    widths = [max(len(row[column]) for row in rows) for column in range(3)]
-    rule = "+" + "+".join("-" * (width + 2) for width in widths) + "+"
-    lines = [f"| {row[0]:<{widths[0]}} | {row[1]:>{widths[1]}} | {row[2]:<{widths[2]}} |" for row in rows]
-    return "\n".join([rule, *lines, rule])

@@ -17,12 +17,12 @@ from importlib import resources
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
 from jmsish.cli.demo import aio_runner, sync_runner
-from jmsish.cli.demo.audit import Audit, OrderTracker, plain_table, table_rows
+from jmsish.cli.demo.audit import Audit, OrderTracker
+from jmsish.cli.demo.display import format_table, show_progress, table_rows
 from jmsish.cli.demo.orders import FORMATS, OrderFile, parse_orders
 from jmsish.cli.demo.plan import Plan
-from jmsish.cli.demo.progress import show_progress
 from jmsish.cli.demo.run import Run
-from jmsish.cli.demo.trace import LOGGER, TraceCollector, add_inferred_events, draw
+from jmsish.cli.demo.timeline import LOGGER, TraceCollector, add_inferred_events, draw
 from jmsish.cli.demo.workflow import Queues, WorkflowError
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
@@ -65,12 +65,12 @@ def configure(parser: OneLineParser) -> None:
     parser.add_argument("--aio", action="store_true", help="use the asyncio API")
     parser.add_argument("--engine", choices=ENGINES, help="AMQP engine (default: $JMSISH_ENGINE, or native)")
     add_encoding_argument(parser)
-    add_work_arguments(parser)
+    add_workload_arguments(parser)
     add_output_arguments(parser)
     add_connection_arguments(parser)
 
 
-def add_work_arguments(parser: argparse.ArgumentParser) -> None:
+def add_workload_arguments(parser: argparse.ArgumentParser) -> None:
     group = parser.add_argument_group("workload")
     group.add_argument(
         "--batch", metavar="N", type=positive_int, default=10, help="orders per producer transaction (default: 10)"
@@ -115,18 +115,18 @@ def run(arguments: argparse.Namespace) -> int:
     file = load_orders(arguments)
     with ExitStack() as stack:
         demo = prepare(arguments, file, stack)
-        collector = stack.enter_context(tracing(demo, arguments.trace)) if arguments.trace else None
+        collector = stack.enter_context(collect_trace(demo, arguments.trace)) if arguments.trace else None
         print_unless_quiet(arguments, format_heading(arguments, file, demo))
         started = time.monotonic()
         with show_progress(len(file.orders), quiet=arguments.quiet) as update_progress:
-            demo.report = update_progress
+            demo.on_progress = update_progress
             perform(demo, aio=arguments.aio)
         elapsed = time.monotonic() - started
     audit = demo.audit()
     if collector is not None:
         print_unless_quiet(arguments, format_timeline(arguments, demo, collector))
     print_result(arguments, audit, elapsed)
-    return 0 if audit.holds else 1
+    return 0 if audit.passed else 1
 
 
 def parse_trace(arguments: argparse.Namespace) -> None:
@@ -159,13 +159,12 @@ def perform(demo: Run, *, aio: bool) -> None:
 
 def load_orders(arguments: argparse.Namespace) -> OrderFile:
     if arguments.file is None:
-        text, name = (
-            resources.files(__package__).joinpath("data").joinpath(DEFAULT_FILE).read_text("utf-8"),
-            DEFAULT_FILE,
-        )
+        name = DEFAULT_FILE
+        text = resources.files(__package__).joinpath("data").joinpath(name).read_text("utf-8")
     else:
+        name = input_name(arguments.file)
         with open_input(arguments.file) as stream:
-            text, name = "".join(input_lines(stream, arguments.file, arguments.encoding)), input_name(arguments.file)
+            text = "".join(input_lines(stream, arguments.file, arguments.encoding))
     file = parse_orders(text, name, format=arguments.format, limit=arguments.limit)
     if file.skipped_rows:
         print_error(f"{name}: skipped {file.skipped_rows} title row(s) above the header")
@@ -189,7 +188,7 @@ def prepare(arguments: argparse.Namespace, file: OrderFile, stack: ExitStack) ->
         url=url,
         orders=file.orders,
         plan=plan,
-        tracker=OrderTracker(total, arguments.max_attempts, broker_limit=embedded),
+        tracker=OrderTracker(total, arguments.max_attempts, broker_dead_letters=embedded),
         queues=queues,
         options=options,
         batch=arguments.batch,
@@ -199,6 +198,7 @@ def prepare(arguments: argparse.Namespace, file: OrderFile, stack: ExitStack) ->
 
 
 def start_broker(arguments: argparse.Namespace, queues: Queues, stack: ExitStack) -> str:
+    """Start the embedded broker, which stops when ``stack`` closes, and return its URL."""
     if arguments.log_level is None:
         # The demo cuts a connection on purpose, and the resulting warnings would look like real problems.
         logger = logging.getLogger("jmsish")
@@ -210,10 +210,10 @@ def start_broker(arguments: argparse.Namespace, queues: Queues, stack: ExitStack
 
 
 @contextmanager
-def tracing(demo: Run, lanes: range) -> Iterator[TraceCollector]:
-    """Collect the client's trace events for the orders numbered in ``lanes``."""
-    collector = TraceCollector(demo.queues.orders, lanes)
-    demo.labelled = lanes
+def collect_trace(demo: Run, traced: range) -> Iterator[TraceCollector]:
+    """Collect the client's trace events for the orders numbered in ``traced``."""
+    collector = TraceCollector(demo.queues.orders, traced)
+    demo.traced = traced
     logger = logging.getLogger(LOGGER)
     level, propagate = logger.level, logger.propagate
     logger.addHandler(collector)
@@ -228,53 +228,32 @@ def tracing(demo: Run, lanes: range) -> Iterator[TraceCollector]:
 
 
 def format_timeline(arguments: argparse.Namespace, demo: Run, collector: TraceCollector) -> str:
-    events = add_inferred_events(collector.events, demo.plan.max_attempts if demo.tracker.broker_limit else 0)
+    events = add_inferred_events(collector.events, demo.plan.max_attempts if demo.tracker.broker_dead_letters else 0)
     colour = sys.stdout.isatty() and not os.environ.get("NO_COLOR")
-    return draw(events, demo.labels, width=output_width(arguments), plain=not is_unicode(), colour=colour)
+    width = arguments.width or shutil.get_terminal_size((100, 24)).columns
+    return draw(events, demo.labels, width=width, plain=not stdout_is_unicode(), colour=colour)
 
 
 def format_heading(arguments: argparse.Namespace, file: OrderFile, demo: Run) -> str:
-    file_format = {"csv": "CSV with a header" if file.header else "CSV", "jsonl": "JSON lines", "text": "text"}[
-        file.format
-    ]
+    format_names = {"csv": "CSV with a header" if file.header else "CSV", "jsonl": "JSON lines", "text": "text"}
     name = printable(arguments.file or f"the sample {DEFAULT_FILE}")
     embedded = "the embedded broker, " + ("over TCP" if arguments.tcp else "in memory")
     broker_label = embedded if arguments.url is None else parse_target(arguments.url, {}).url  # omits the credentials
     fails = f"1 in {demo.plan.fail_every} fails" if demo.plan.fail_every else "no order fails"
     return (
-        f"{len(file.orders):,} orders from {name} ({file_format}); {broker_label}; "
+        f"{len(file.orders):,} orders from {name} ({format_names[file.format]}); {broker_label}; "
         f"{fails}, {demo.plan.max_attempts} attempts, prefetch {arguments.prefetch}"
     )
 
 
 def print_result(arguments: argparse.Namespace, audit: Audit, elapsed: float) -> None:
-    print_unless_quiet(arguments, table(table_rows(audit)))
+    print_unless_quiet(arguments, format_table(table_rows(audit)))
     for text in audit.notes:
         print_unless_quiet(arguments, f"note: {text}")
-    verdict = "all orders accounted for" if audit.holds else "VERIFICATION FAILED"
+    verdict = "all orders accounted for" if audit.passed else "VERIFICATION FAILED"
     rate = f", {audit.sent / elapsed:,.0f} orders/s" if elapsed > 0 else ""
     print_unless_quiet(arguments, f"{verdict}: {elapsed:.2f} s{rate}")
     print(audit.as_json(seconds=round(elapsed, 3)), flush=True)
-
-
-def table(rows: list[tuple[str, str, str]]) -> str:
-    """Format the table with rich if it is installed and the output is a terminal, otherwise in ASCII."""
-    if not sys.stdout.isatty():
-        return plain_table(rows)
-    try:  # optional extra: jmsish[cli]
-        from rich import box, console
-        from rich import table as tables
-    except ImportError:
-        return plain_table(rows)
-    rich_table = tables.Table(box=box.ROUNDED, show_header=False)
-    for justify in ("left", "right", "left"):
-        rich_table.add_column(justify=justify)
-    for name, figure, verdict in rows:
-        rich_table.add_row(name, figure, f"[{'red' if verdict == 'WRONG' else 'green'}]{verdict}[/]" if verdict else "")
-    screen = console.Console()
-    with screen.capture() as captured:
-        screen.print(rich_table)
-    return captured.get().rstrip("\n")
 
 
 def print_unless_quiet(arguments: argparse.Namespace, text: str) -> None:
@@ -282,9 +261,5 @@ def print_unless_quiet(arguments: argparse.Namespace, text: str) -> None:
         print(text, flush=True)
 
 
-def output_width(arguments: argparse.Namespace) -> int:
-    return int(arguments.width or shutil.get_terminal_size((100, 24)).columns)
-
-
-def is_unicode() -> bool:
+def stdout_is_unicode() -> bool:
     return (sys.stdout.encoding or "").lower().replace("-", "").startswith("utf")

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from jmsish.cli.bodies import parse_json
+from jmsish.cli.message_format import parse_json
 
 Body = str | dict[str, Any]
 
@@ -102,7 +102,7 @@ def _csv_bodies(text: str, delimiter: str | None) -> tuple[list[Body], tuple[str
     # A title has one cell, or fewer than half as many as the table below it.
     widths = [sum(bool(cell.strip()) for cell in row) for row in rows[:_SAMPLE_ROWS]]
     title_rows = next((index for index, width in enumerate(widths) if width >= max(2, max(widths) / 2)), 0)
-    candidates = [title_rows, 0]
+    candidates = [title_rows, 0]  # rows that may be the header, most likely first
     if title_rows + 1 < len(widths) and widths[title_rows] < widths[title_rows + 1]:
         candidates.append(title_rows + 1)  # a row of group headings above the column names
     for start in candidates:
@@ -140,7 +140,7 @@ def _csv_reader(lines: Iterable[str], delimiter: str) -> Iterator[list[str]]:
 
 def _csv_rows(text: str, delimiter: str) -> list[list[str]]:
     """Return the rows that are not blank."""
-    # An unclosed quote silently takes in all later lines. The extra blank line is a row of its own only without one.
+    # An unclosed quote silently swallows all later lines. To detect it, append a blank line, which must remain a row.
     rows = list(_csv_reader([*io.StringIO(text, newline=""), "\n"], delimiter))
     if rows[-1]:
         raise ValueError(f'CSV row {len(rows)} has a " that is never closed (use --format text for plain lines)')
@@ -154,7 +154,10 @@ def _row_body(header: tuple[str, ...], row: list[str]) -> dict[str, Any]:
 
 
 def _delimiter_score(text: str, delimiter: str) -> tuple[int, int]:
-    """Return (rows, cells) for the most common cell count above 1 when the sample is split at this delimiter."""
+    """Rate a delimiter by how consistently it splits the first rows.
+
+    The score is (number of rows, cells per row) for the most common row length, ignoring rows of one cell.
+    """
     rows = (row for row in _csv_reader(io.StringIO(text, newline=""), delimiter) if any(map(str.strip, row)))
     widths = Counter(len(row) for row in islice(rows, _SAMPLE_ROWS) if len(row) > 1)
     return max(((count, width) for width, count in widths.items()), default=(0, 0))
@@ -211,7 +214,7 @@ def _json_bodies(text: str) -> list[Body]:
 def _is_json(line: str) -> bool:
     try:
         parse_json(line)
-    except ValueError as error:  # other errors concern valid JSON, and are reported later with their line
+    except ValueError as error:  # a repeated key or deep nesting is still JSON, and is reported later
         return not isinstance(error, json.JSONDecodeError)
     return True
 

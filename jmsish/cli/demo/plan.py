@@ -7,7 +7,10 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Plan:
-    """Every ``fail_every``-th order (0 for none) always fails and is dead-lettered after ``max_attempts``."""
+    """The failures of a run of ``total`` orders, which are numbered from 1.
+
+    Every ``fail_every``-th order (0 for none) always fails and is dead-lettered after ``max_attempts``.
+    """
 
     total: int
     fail_every: int = 7
@@ -24,12 +27,12 @@ class Plan:
 
     @property
     def close_at(self) -> int | None:
-        """The order whose consumer is closed while its transaction is open: about a third of the way."""
+        """The order whose consumer is closed in mid-transaction, about a third of the way through the run."""
         return self._nearest_good_order(self.total // 3 or 1)
 
     @property
     def cut_at(self) -> int | None:
-        """The order in whose transaction the connection is cut: about two thirds of the way."""
+        """The order in whose transaction the connection is cut, about two thirds of the way through the run."""
         return self._nearest_good_order(self.total * 2 // 3 or 1)
 
     def _nearest_good_order(self, preferred: int) -> int | None:

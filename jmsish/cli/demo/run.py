@@ -13,15 +13,16 @@ from jmsish.cli.demo.workflow import Delivery, Queues, Worker, Workflow, collect
 from jmsish.message import Message
 
 ORDER_NUMBER = "order_number"
+"""The message property that identifies an order."""
 POLL_SECONDS = 0.5
 """How long a runner waits for a message before reporting that there is none."""
 BROWSE_ATTEMPTS = 10
-"""How often a runner browses the queue within `POLL_SECONDS`."""
+"""How many times a runner browses an empty queue within `POLL_SECONDS`."""
 
 
 @dataclass
 class Run:
-    """One demo run. ``options`` go to `connect`; ``report`` is called after every transaction and must be cheap."""
+    """The settings and state of one demo run."""
 
     url: str
     orders: tuple[Order, ...]
@@ -29,13 +30,18 @@ class Run:
     tracker: OrderTracker
     queues: Queues
     options: Mapping[str, Any] = field(default_factory=dict)
+    """Keyword arguments for `connect`."""
     batch: int = 10
     timeout: float = 30.0
     strict_counts: bool = True
-    report: Callable[[OrderTracker], None] = lambda tracker: None
-    found: dict[str, list[FinalMessage]] = field(default_factory=dict)
+    on_progress: Callable[[OrderTracker], None] = lambda tracker: None
+    """Called after each of the worker's transactions, so it must be cheap."""
+    final_messages: dict[str, list[FinalMessage]] = field(default_factory=dict)
+    """The messages drained after the run, by queue name."""
+    traced: range = range(0)
+    """The numbers of the orders that the timeline shows."""
     labels: dict[str, str] = field(default_factory=dict)
-    labelled: range = range(0)
+    """The timeline's name for each traced order, by message ID."""
 
     def producer_workflow(self) -> Workflow:
         return produce(self.orders, self.queues.orders, self.batch, self.tracker)
@@ -43,33 +49,32 @@ class Run:
     def worker_workflow(self, producer_error: Callable[[], BaseException | None]) -> Workflow:
         """Return the worker's workflow. It stops waiting for orders once ``producer_error`` returns an error."""
 
-        def keep_waiting(empty: int) -> bool:
+        def keep_waiting(empty_polls: int) -> bool:
             error = producer_error()
             if error is not None:
                 raise error
-            return empty * POLL_SECONDS < self.timeout
+            return empty_polls * POLL_SECONDS < self.timeout
 
-        return Worker(self.plan, self.tracker, self.queues, keep_waiting).workflow()
+        return Worker(self.plan, self.tracker, self.queues, keep_waiting, self.on_progress).workflow()
 
     def drain_workflow(self) -> Workflow:
-        return collect(self.queues, self.tracker, self.found)
+        return collect(self.queues, self.tracker, self.final_messages)
 
     def to_delivery(self, message: Message) -> Delivery:
         """Convert a message for the workflow, and record its label if it appears in the timeline."""
         number = int(message.properties.get(ORDER_NUMBER, 0))
-        if number in self.labelled and message.jms_message_id:
+        if number in self.traced and message.jms_message_id:
             self.labels[message.jms_message_id] = f"order {number}"
         return Delivery(number, plain_body(message.body), message.delivery_count, message.jms_redelivered)
 
     def audit(self) -> Audit:
-        found = self.found
         return compare(
             self.orders,
             self.plan,
             self.tracker,
-            found.get(self.queues.results, []),
-            found.get(self.queues.dead, []),
-            found.get(self.queues.orders, []),
+            self.final_messages.get(self.queues.results, []),
+            self.final_messages.get(self.queues.dead, []),
+            self.final_messages.get(self.queues.orders, []),
             strict_counts=self.strict_counts,
         )
 
@@ -82,7 +87,7 @@ def plain_body(body: object) -> Body:
 
 
 def plain_value(value: object) -> object:
-    """Convert a sized AMQP number to a plain int or float, so that its type does not affect the body's digest."""
+    """Convert an AMQP number such as `Long` to a plain int or float, so that its type does not affect the digest."""
     if isinstance(value, bool) or value is None:
         return value
     if isinstance(value, int):

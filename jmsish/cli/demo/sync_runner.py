@@ -12,7 +12,7 @@ from jmsish.cli.demo.workflow import (
     Action,
     CloseConsumer,
     Commit,
-    Cut,
+    CutConnection,
     Delivery,
     Drain,
     Open,
@@ -27,7 +27,7 @@ from jmsish.testing import cut
 
 
 class SyncRunner:
-    """Executes actions on one transacted session. Each `Open` replaces the connection."""
+    """Executes the actions of a `workflow` generator on one transacted session."""
 
     connection: jmsish.Connection
     session: jmsish.Session
@@ -39,7 +39,7 @@ class SyncRunner:
         self.is_open = False
 
     def execute(self, workflow: Workflow) -> None:
-        """Perform each action that the workflow generator yields, and pass the result or error back to it."""
+        """Perform each action that the generator yields, and pass the result or error back to it."""
         try:
             action = next(workflow)
             while True:
@@ -73,10 +73,10 @@ class SyncRunner:
             case CloseConsumer(consumer):
                 self.consumers.pop(consumer).close()
             case OpenConsumer(consumer):
-                self.consumers[consumer] = self._consumer(self.run.queues.orders)
+                self.consumers[consumer] = self._create_consumer(self.run.queues.orders)
             case Open(names):
                 self._open(names)
-            case Cut():
+            case CutConnection():
                 cut(self.connection)
             case Peek():
                 return self._peek()
@@ -90,9 +90,9 @@ class SyncRunner:
         self.is_open = True
         self.session = self.connection.create_session(transacted=True)
         self.producers.clear()
-        self.consumers = {name: self._consumer(self.run.queues.orders) for name in names}
+        self.consumers = {name: self._create_consumer(self.run.queues.orders) for name in names}
 
-    def _consumer(self, queue: str) -> jmsish.MessageConsumer:
+    def _create_consumer(self, queue: str) -> jmsish.MessageConsumer:
         return self.session.create_consumer(self.session.create_queue(queue))
 
     def _producer(self, queue: str) -> jmsish.MessageProducer:
@@ -113,13 +113,10 @@ class SyncRunner:
 
     def _drain(self, queue: str, expected: int) -> list[Delivery]:
         received: list[Delivery] = []
-        with self._consumer(queue) as consumer:
+        with self._create_consumer(queue) as consumer:
             while True:
-                message = (
-                    consumer.receive(timeout=POLL_SECONDS * 4)
-                    if len(received) < expected
-                    else consumer.receive_no_wait()
-                )
+                is_expected = len(received) < expected
+                message = consumer.receive(timeout=POLL_SECONDS * 4) if is_expected else consumer.receive_no_wait()
                 if message is None:
                     break
                 received.append(self.run.to_delivery(message))
@@ -127,16 +124,6 @@ class SyncRunner:
                     self.session.commit()
             self.session.commit()
         return received
-
-
-class ReportingRunner(SyncRunner):
-    """Reports progress after each commit and rollback."""
-
-    def perform(self, action: Action) -> Any:
-        result = super().perform(action)
-        if isinstance(action, (Commit, Rollback)):
-            self.run.report(self.run.tracker)
-        return result
 
 
 class ProducerThread(threading.Thread):
@@ -158,7 +145,7 @@ def perform(run: Run) -> None:
     """Run the producer and the worker concurrently, then drain the queues."""
     producer = ProducerThread(run)
     producer.start()
-    ReportingRunner(run).execute(run.worker_workflow(lambda: producer.error))
+    SyncRunner(run).execute(run.worker_workflow(lambda: producer.error))
     producer.join(run.timeout)
     if producer.error is not None:
         raise producer.error

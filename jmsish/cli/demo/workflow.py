@@ -1,7 +1,7 @@
 """The demo's producer and worker, written as generators that yield actions and receive their results.
 
-This lets the sync API, the asyncio API and an in-memory test double run the same logic. A runner throws an action's
-error into the generator at the corresponding ``yield``.
+This lets the sync API, the asyncio API and an in-memory test double run the same logic. A runner performs each action
+and sends its result into the generator, or throws its error there.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Queues:
 
 @dataclass(frozen=True)
 class Delivery:
-    """A received order or result."""
+    """A received order or result. ``number`` identifies the order, and ``count`` is the delivery count."""
 
     number: int
     body: Body
@@ -43,7 +43,7 @@ class Delivery:
 
 @dataclass(frozen=True)
 class Open:
-    """Connect, with a transacted session and a consumer for each name."""
+    """Connect, replacing any previous connection, with a transacted session and the named consumers of orders."""
 
     consumers: tuple[str, ...] = ()
 
@@ -83,13 +83,13 @@ class OpenConsumer:
 
 
 @dataclass(frozen=True)
-class Cut:
+class CutConnection:
     """Drop the connection without a close handshake, as a network failure would."""
 
 
 @dataclass(frozen=True)
 class Peek:
-    """Browse for the number of the first available order, or None after a short timeout."""
+    """Return the number of the first order on the queue without consuming it, or None after a short timeout."""
 
 
 @dataclass(frozen=True)
@@ -100,7 +100,7 @@ class Drain:
     expected: int
 
 
-Action = Open | Send | Receive | Commit | Rollback | CloseConsumer | OpenConsumer | Cut | Peek | Drain
+Action = Open | Send | Receive | Commit | Rollback | CloseConsumer | OpenConsumer | CutConnection | Peek | Drain
 Workflow = Generator[Action, Any, None]
 
 
@@ -121,21 +121,23 @@ def produce(orders: Sequence[Order], queue: str, batch: int, tracker: OrderTrack
 
 @dataclass
 class Worker:
-    """Alternates between two consumers on one transacted session.
+    """Processes the orders, alternating between two consumers on one transacted session.
 
     ``keep_waiting`` is given the number of consecutive empty receives and returns whether to try again.
+    ``on_progress`` is called after each transaction.
     """
 
     plan: Plan
     tracker: OrderTracker
     queues: Queues
     keep_waiting: Callable[[int], bool]
+    on_progress: Callable[[OrderTracker], None] = lambda tracker: None
 
     def workflow(self) -> Workflow:
         yield Open(CONSUMERS)
-        turn = empty_polls = 0
+        received_count = empty_polls = 0
         while not self.tracker.done:
-            name = CONSUMERS[turn % len(CONSUMERS)]
+            name = CONSUMERS[received_count % len(CONSUMERS)]
             received = yield Receive(name)
             if received is None:
                 empty_polls += 1
@@ -143,15 +145,17 @@ class Worker:
                     return
                 continue
             empty_polls = 0
-            turn += 1
+            received_count += 1
             yield from self.process(name, received)
+            self.on_progress(self.tracker)
 
     def process(self, name: str, received: Delivery) -> Workflow:
+        """Handle one order from the consumer ``name`` in a transaction, with any failure that the plan has for it."""
         self.tracker.delivered(received.number, received.count, received.redelivered)
         fails = self.plan.fails(received.number)
         dead_letters = (
             fails
-            and not self.tracker.broker_limit
+            and not self.tracker.broker_dead_letters
             and self.tracker.attempt_of(received.number) >= self.plan.max_attempts
         )
         if dead_letters:
@@ -181,7 +185,7 @@ class Worker:
 
     def cut(self, number: int) -> Workflow:
         """Cut the connection before the commit, verify that the commit fails, and reconnect."""
-        yield Cut()
+        yield CutConnection()
         try:
             yield Commit()
         except JMSError:
@@ -190,22 +194,22 @@ class Worker:
             raise WorkflowError(f"the commit of order {number} succeeded although its connection was cut")
         yield Open()
         if not self.tracker.done:
-            yield from self.await_head()
+            yield from self.await_requeue()
         for name in CONSUMERS:
             yield OpenConsumer(name)
 
-    def await_head(self) -> Workflow:
+    def await_requeue(self) -> Workflow:
         """Wait until the broker has detected the failure and requeued the interrupted order."""
         empty_polls = 0
         while self.keep_waiting(empty_polls):
             first = yield Peek()
-            if first == self.tracker.head:
+            if first == self.tracker.next_order:
                 return
             empty_polls += 1
 
 
-def collect(queues: Queues, tracker: OrderTracker, found: dict[str, list[FinalMessage]]) -> Workflow:
-    """Drain the three queues into ``found``, keeping their order."""
+def collect(queues: Queues, tracker: OrderTracker, final_messages: dict[str, list[FinalMessage]]) -> Workflow:
+    """Drain the three queues into ``final_messages``, keeping the order of the messages."""
     yield Open()
     for queue, expected in (
         (queues.results, tracker.processed),
@@ -213,11 +217,11 @@ def collect(queues: Queues, tracker: OrderTracker, found: dict[str, list[FinalMe
         (queues.orders, 0),
     ):
         messages = yield Drain(queue, expected)
-        found[queue] = [to_final_message(received) for received in messages]
+        final_messages[queue] = [to_final_message(received) for received in messages]
 
 
 def to_final_message(received: Delivery) -> FinalMessage:
-    """Take the digest from a result, or compute it for an order."""
+    """Identify a drained message. A result carries the digest of its order; for an order itself, compute it."""
     body = received.body
     if isinstance(body, dict) and set(body) == {"order", "digest", "attempt", "consumer"}:
         return FinalMessage(received.number, str(body["digest"]))

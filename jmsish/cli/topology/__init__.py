@@ -1,1 +1,5 @@
-"""`jmsish topology`: reads the layout of a broker or router network and renders it as text, Mermaid or SVG."""
+"""`jmsish topology`: draws a broker or a network of routers as text, Mermaid or SVG.
+
+`broker` and `network` read a model from the management node. `broker_render` and `network_render` draw that model with
+the building blocks in `drawing`.
+"""

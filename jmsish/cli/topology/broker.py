@@ -21,11 +21,12 @@ class Binding:
     label: str
     """The key and arguments, formatted for display."""
     matched: int
+    """The number of messages that the binding has matched."""
 
 
 @dataclass(frozen=True)
 class Exchange:
-    """An exchange and its bindings."""
+    """An exchange and its bindings. ``alternate`` receives its unroutable messages; ``counters`` is display text."""
 
     name: str
     type: str
@@ -37,7 +38,7 @@ class Exchange:
 
 @dataclass(frozen=True)
 class Queue:
-    """A queue. A subscription's queue is labelled with the subscription name."""
+    """A queue. ``label`` is its name or, for a subscription's or temporary queue, a readable description."""
 
     name: str
     label: str
@@ -71,33 +72,27 @@ def read(management: ManagementClient, *, include_unused: bool) -> Topology:
             outgoing[row["exchange"]].append(Binding(row["queue"], is_exchange, row["key"], label, row["matched"]))
     used = {binding.target for group in outgoing.values() for binding in group if binding.is_exchange}
     used |= {row["alternate"] for row in exchanges}
+    used |= {row["name"] for row in exchanges if row["bindings"] or row["received"]}
+    hidden = set() if include_unused else set(PREDECLARED) - used
     return Topology(
         name,
-        tuple(
-            _exchange(row, outgoing[row["name"]])
-            for row in exchanges
-            if include_unused
-            or row["name"] not in PREDECLARED
-            or row["bindings"]
-            or row["received"]
-            or row["name"] in used
-        ),
+        tuple(_exchange(row, outgoing[row["name"]]) for row in exchanges if row["name"] not in hidden),
         tuple(_queue(row, subscriptions.get(row["name"])) for row in queues),
     )
 
 
-def _binding_label(type: str, key: str, arguments: dict[str, Any] | None) -> str:
-    """Format a binding's key and arguments."""
+def _binding_label(exchange_type: str, key: str, arguments: dict[str, Any] | None) -> str:
+    """Format a binding's key and arguments. Only direct and topic exchanges route by key."""
     parts = [
         f"{name}={json.dumps(value, ensure_ascii=False, default=str)}" for name, value in (arguments or {}).items()
     ]
-    if type in ("direct", "topic"):
+    if exchange_type in ("direct", "topic"):
         parts.insert(0, key or "(empty key)")
     return " ".join(parts) or key or "everything"
 
 
 def _exchange(row: dict[str, Any], outgoing: list[Binding]) -> Exchange:
-    counters = [f"{row['received']:,} in", f"{row['routed']:,} routed"]
+    counters = [f"{row['received']:,} received", f"{row['routed']:,} routed"]
     counters += [f"{row[name]:,} {name}" for name in ("dropped", "rejected", "released", "waiting") if row[name]]
     outgoing.sort(key=lambda binding: (binding.key, binding.label, binding.target))
     exchange_type = row["exchange_type"]
@@ -106,7 +101,7 @@ def _exchange(row: dict[str, Any], outgoing: list[Binding]) -> Exchange:
 
 def _queue(row: dict[str, Any], subscription: dict[str, Any] | None) -> Queue:
     consumers = f"{row['consumer_count']:,} consumer{'' if row['consumer_count'] == 1 else 's'}"
-    counters = f"{row['depth']:,} deep, {consumers}, {row['enqueued']:,} in"
+    counters = f"depth {row['depth']:,}, {consumers}, {row['enqueued']:,} enqueued"
     label = str(row["name"])
     if subscription is not None:
         owner = subscription["client_id"]

@@ -22,13 +22,15 @@ class Address:
     nearest_router: str | None
     """The router with the nearest receiver, or None if there is none or it is ambiguous."""
     next_hops: tuple[str, ...]
+    """The neighbours of the queried router that lead towards the receivers."""
     counters: str
+    """Formatted for display."""
     delivered: int
 
 
 @dataclass(frozen=True)
-class Route:
-    """A link route: prefixes that lead to the broker of one connector."""
+class LinkRoute:
+    """The address prefixes whose links a router forwards to a broker through one connector (outgoing connection)."""
 
     router: str
     connector: str
@@ -44,7 +46,9 @@ class Router:
 
     name: str
     mode: str
+    """Either "edge" or "interior"."""
     hops: int
+    """Distance from the queried router."""
     children: tuple[Router, ...]
 
 
@@ -55,8 +59,8 @@ class Network:
     root: Router
     """The queried router."""
     addresses: tuple[Address, ...]
-    routes: tuple[Route, ...]
-    down: tuple[tuple[str, str], ...]
+    routes: tuple[LinkRoute, ...]
+    failed_connectors: tuple[tuple[str, str], ...]
     """The name and error of each of the root's connectors that is down."""
 
     @property
@@ -74,33 +78,36 @@ def read(management: ManagementClient) -> Network:
     """Query a router. The queries are not atomic, so entities deleted in between are omitted."""
     queried = management.request("READ", "router", name="self")
     neighbours: dict[str, set[str]] = defaultdict(set)
-    edges = {queried["name"]} if queried["mode"] == "edge" else set()
+    edge_routers = {queried["name"]} if queried["mode"] == "edge" else set()
+    # A "join" is a connection between two routers, which the router named in "dialler" opened.
     for row in management.query("join"):
         neighbours[row["dialler"]].add(row["dialled"])
         neighbours[row["dialled"]].add(row["dialler"])
         if row["role"] == "edge":
-            edges.add(row["dialler"])
-    root = _build_tree(queried["name"], neighbours, edges, {queried["name"]}, 0)
+            edge_routers.add(row["dialler"])
+    root = _build_tree(queried["name"], neighbours, edge_routers, {queried["name"]}, 0)
     by_path = _routers_by_path(root)
-    addresses = tuple(_address(row, by_path) for row in management.query("address"))
-    down = tuple(
+    addresses = tuple(_address(row, root.name, by_path) for row in management.query("address"))
+    failed_connectors = tuple(
         (row["name"], f"{row['url']}: {row['error']}") for row in management.query("connector") if row["error"]
     )
-    return Network(root, addresses, _routes(management.query("link_route")), down)
+    return Network(root, addresses, _link_routes(management.query("link_route")), failed_connectors)
 
 
-def _build_tree(name: str, neighbours: dict[str, set[str]], edges: set[str], seen: set[str], hops: int) -> Router:
-    """Build the subtree of a router. Stale rows can form a cycle, so each router is visited once."""
+def _build_tree(
+    name: str, neighbours: dict[str, set[str]], edge_routers: set[str], seen: set[str], hops: int
+) -> Router:
+    """Build the subtree of a router. ``seen`` breaks the cycles that stale connections can form."""
     children = []
-    for neighbour in sorted(neighbours[name], key=lambda other: (other not in edges, other)):
+    for neighbour in sorted(neighbours[name], key=lambda other: (other not in edge_routers, other)):
         if neighbour not in seen:
             seen.add(neighbour)
-            children.append(_build_tree(neighbour, neighbours, edges, seen, hops + 1))
-    return Router(name, "edge" if name in edges else "interior", hops, tuple(children))
+            children.append(_build_tree(neighbour, neighbours, edge_routers, seen, hops + 1))
+    return Router(name, "edge" if name in edge_routers else "interior", hops, tuple(children))
 
 
 def _routers_by_path(root: Router) -> dict[tuple[str, int], list[str]]:
-    """Group router names by first hop and distance."""
+    """Group router names by first hop and distance, which is how an address row locates its receivers."""
     result: dict[tuple[str, int], list[str]] = defaultdict(list)
 
     def walk(router: Router, first_hop: str) -> None:
@@ -114,10 +121,10 @@ def _routers_by_path(root: Router) -> dict[tuple[str, int], list[str]]:
     return result
 
 
-def _address(row: dict[str, Any], by_path: dict[tuple[str, int], list[str]]) -> Address:
+def _address(row: dict[str, Any], root_name: str, by_path: dict[tuple[str, int], list[str]]) -> Address:
     hops, next_hops = row["hops"], tuple(row["towards"])
-    nearest = [name for (_, distance), names in by_path.items() if hops == 0 and distance == 0 for name in names]
-    nearest += [name for hop in next_hops for name in by_path.get((hop, hops), ())]
+    first_hops = (root_name,) if hops == 0 else next_hops
+    nearest = [name for first_hop in first_hops for name in by_path.get((first_hop, hops), ())]
     counters = [
         f"{row[f'deliveries_{direction}']:,} {direction}" for direction in ("in", "out") if row["deliveries_in"]
     ]
@@ -131,10 +138,10 @@ def _address(row: dict[str, Any], by_path: dict[tuple[str, int], list[str]]) -> 
     )
 
 
-def _routes(rows: list[dict[str, Any]]) -> tuple[Route, ...]:
+def _link_routes(rows: list[dict[str, Any]]) -> tuple[LinkRoute, ...]:
     prefixes: dict[tuple[str, str, int, bool], list[str]] = defaultdict(list)
     for row in rows:
         prefixes[row["router"], row["connector"], row["hops"], row["up"]].append(row["prefix"])
     return tuple(
-        Route(router, name, tuple(sorted(group)), hops, up) for (router, name, hops, up), group in prefixes.items()
+        LinkRoute(router, name, tuple(sorted(group)), hops, up) for (router, name, hops, up), group in prefixes.items()
     )

@@ -11,13 +11,26 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from jmsish.cli.output import printable
-from jmsish.cli.topology.network import Address, Network, Route, Router
-from jmsish.cli.topology.svg import COLOURS, GAP, TOP, Box, Curve, Picture, to_xml, truncate, width_of
-from jmsish.cli.topology.text import escape_mermaid, quote_yaml
+from jmsish.cli.topology.drawing import (
+    COLOURS,
+    GAP,
+    MARGIN,
+    TITLE_CHAR_WIDTH,
+    TOP,
+    Box,
+    Curve,
+    Picture,
+    escape_mermaid,
+    mermaid_header,
+    to_xml,
+    tree_branches,
+    tree_leaves,
+    truncate,
+)
+from jmsish.cli.topology.network import Address, LinkRoute, Network, Router
 
 GUTTER: Final = 90.0
 """Pixels between two columns."""
-LEFT: Final = 24.0
 
 
 def _hops(count: int) -> str:
@@ -47,26 +60,27 @@ def _address_label(address: Address) -> str:
 
 def tree(network: Network) -> str:
     """Render the routers, followed by addresses, link routes and connectors that are down."""
-    lines = [f"{network.root.name} ({network.root.mode})", *_branches(network.root, "")]
-    addresses = [(_address_label(item), f"{_location(item)}  {item.counters}".rstrip()) for item in network.addresses]
+    lines = [f"{network.root.name} ({network.root.mode})", *_branches(network.root)]
+    addresses = [
+        (_address_label(address), f"{_location(address)}  {address.counters}".rstrip()) for address in network.addresses
+    ]
     routes = [(f"{prefix}*", _route_label(route)) for route in network.routes for prefix in route.prefixes]
-    for title, rows in (("addresses", addresses), ("link routes", routes), ("not connected", list(network.down))):
+    for title, rows in (
+        ("addresses", addresses),
+        ("link routes", routes),
+        ("not connected", list(network.failed_connectors)),
+    ):
         if rows:
             width = min(max(len(name) for name, _ in rows), 40)
-            lines += ["", title]
-            for number, (name, detail) in enumerate(rows, 1):
-                lines.append(f"{'└─' if number == len(rows) else '├─'} {name.ljust(width)}  {detail}")
+            lines += ["", title, *tree_leaves([f"{name.ljust(width)}  {detail}" for name, detail in rows])]
     return "\n".join(printable(line) for line in lines) + "\n"
 
 
-def _branches(router: Router, indent: str) -> Iterator[str]:
-    for number, item in enumerate(router.children, 1):
-        last = number == len(router.children)
-        yield f"{indent}{'└─' if last else '├─'} {item.name} ({item.mode})"
-        yield from _branches(item, f"{indent}{'   ' if last else '│  '}")
+def _branches(router: Router) -> list[str]:
+    return list(tree_branches([(f"{child.name} ({child.mode})", _branches(child)) for child in router.children]))
 
 
-def _route_label(route: Route) -> str:
+def _route_label(route: LinkRoute) -> str:
     distance = "here" if not route.hops else _hops(route.hops)
     status = "" if route.up else ", not connected"
     return f"{distance}, connector {route.connector} of {route.router}{status}"
@@ -75,15 +89,15 @@ def _route_label(route: Route) -> str:
 def _addresses_by_router(network: Network) -> dict[str, list[tuple[str, str]]]:
     """Return (address, delivery count) rows, keyed by the router that has the address's nearest receiver.
 
-    If that router cannot be determined, the address is listed at the neighbours that lead towards it.
+    If that router cannot be determined, the address is listed at its next hops and marked "(beyond)".
     """
     rows: dict[str, list[tuple[str, str]]] = {}
-    for item in network.addresses:
-        if item.hops is None:
+    for address in network.addresses:
+        if address.hops is None:
             continue
-        for nearest_router in (item.nearest_router,) if item.nearest_router else item.next_hops:
-            suffix = "" if item.nearest_router else " (beyond)"
-            rows.setdefault(nearest_router, []).append((_address_label(item) + suffix, f"{item.delivered:,}"))
+        for router in (address.nearest_router,) if address.nearest_router else address.next_hops:
+            suffix = "" if address.nearest_router else " (beyond)"
+            rows.setdefault(router, []).append((_address_label(address) + suffix, f"{address.delivered:,}"))
     return rows
 
 
@@ -92,7 +106,7 @@ def _addresses_by_router(network: Network) -> dict[str, list[tuple[str, str]]]:
 
 def mermaid(network: Network) -> str:
     """Render a flowchart with interior routers as boxes, edge routers as rounded boxes and brokers as cylinders."""
-    lines = ["---", f"title: {quote_yaml(f'network of {network.root.name}')}", "---", "flowchart LR"]
+    lines = mermaid_header(f"network of {network.root.name}")
     address_rows, routers = _addresses_by_router(network), network.routers
     names = {router.name: f"r{number}" for number, router in enumerate(routers)}
     for router in routers:
@@ -105,7 +119,7 @@ def mermaid(network: Network) -> str:
         left, right = ('("', '")') if router.mode == "edge" else ('["', '"]')
         lines.append(f"    {names[router.name]}{left}{label}{right}")
     for router in routers:
-        lines += [f"    {names[router.name]} --- {names[item.name]}" for item in router.children]
+        lines += [f"    {names[router.name]} --- {names[child.name]}" for child in router.children]
     for number, route in enumerate(network.routes):
         if route.router in names:
             prefixes = ", ".join(escape_mermaid(f"{prefix}*") for prefix in route.prefixes)
@@ -120,19 +134,23 @@ def mermaid(network: Network) -> str:
 
 @dataclass
 class _TreeNode:
-    """A router or broker, and the nodes to its right."""
+    """The box of a router or broker, and the subtrees in the columns to its right."""
 
     box: Box
     children: list[_TreeNode] = field(default_factory=list)
     is_broker: bool = False
 
     @property
+    def children_height(self) -> float:
+        return sum(child.height + GAP for child in self.children) - GAP
+
+    @property
     def height(self) -> float:
         """The height of the subtree in pixels."""
-        return max(self.box.height, sum(item.height + GAP for item in self.children) - GAP)
+        return max(self.box.height, self.children_height)
 
 
-def draw(network: Network) -> str:
+def svg(network: Network) -> str:
     """Render an SVG document."""
     return to_xml(layout(network))
 
@@ -142,23 +160,22 @@ def layout(network: Network) -> Picture:
     root = _build_node(network.root, network, _addresses_by_router(network))
     columns: list[list[_TreeNode]] = []
     _assign_columns(root, columns, 0)
-    x = LEFT
+    x: float = MARGIN
     for column in columns:
-        width = max(tree_node.box.width for tree_node in column)
-        for tree_node in column:
-            tree_node.box.x, tree_node.box.width = x, width
+        width = max(node.box.width for node in column)
+        for node in column:
+            node.box.x, node.box.width = x, width
         x += width + GUTTER
     _position(root, float(TOP))
-    nodes = [tree_node for column in columns for tree_node in column]
+    nodes = [node for column in columns for node in column]
     routers = network.routers
     title = f"{network.root.name}: {len(routers)} routers, {len(network.addresses)} addresses"
     return Picture(
         title,
-        max(x - GUTTER, LEFT + len(title) * 9.5) + LEFT,
-        TOP + root.height + LEFT,
-        [tree_node.box for tree_node in nodes if not tree_node.is_broker],
-        [tree_node.box for tree_node in nodes if tree_node.is_broker],
-        [curve for tree_node in nodes for curve in _curves(tree_node)],
+        max(x - GUTTER, MARGIN + len(title) * TITLE_CHAR_WIDTH) + MARGIN,
+        TOP + root.height + MARGIN,
+        [node.box for node in sorted(nodes, key=lambda node: node.is_broker)],
+        [curve for node in nodes for curve in _curves(node)],
     )
 
 
@@ -166,46 +183,38 @@ def _build_node(router: Router, network: Network, address_rows: dict[str, list[t
     distance = "queried" if not router.hops else _hops(router.hops)
     lines = [(truncate(router.name), router.mode), (distance, "")]
     lines += [(truncate(name), count) for name, count in address_rows.get(router.name, ())]
-    tree_node = _TreeNode(
-        Box(0, 0, width_of(lines), lines, "box" if router.mode == "interior" else "box frozen", router.name)
-    )
-    tree_node.children = [_build_node(item, network, address_rows) for item in router.children]
+    node = _TreeNode(Box(lines, "box" if router.mode == "interior" else "box blue", router.name))
+    node.children = [_build_node(child, network, address_rows) for child in router.children]
     for route in network.routes:
         if route.router == router.name:
             lines = [(truncate(route.connector), "broker" if route.up else "not connected"), ("link routes", "")]
             lines += [(truncate(f"{prefix}*"), "") for prefix in route.prefixes]
-            tree_node.children.append(
-                _TreeNode(Box(0, 0, width_of(lines), lines, "box queue", route.connector), is_broker=True)
-            )
-    return tree_node
+            node.children.append(_TreeNode(Box(lines, "box queue", route.connector), is_broker=True))
+    return node
 
 
-def _assign_columns(tree_node: _TreeNode, columns: list[list[_TreeNode]], depth: int) -> None:
+def _assign_columns(node: _TreeNode, columns: list[list[_TreeNode]], depth: int) -> None:
     if depth == len(columns):
         columns.append([])
-    columns[depth].append(tree_node)
-    for item in tree_node.children:
-        _assign_columns(item, columns, depth + 1)
+    columns[depth].append(node)
+    for child in node.children:
+        _assign_columns(child, columns, depth + 1)
 
 
-def _position(tree_node: _TreeNode, y: float) -> None:
+def _position(node: _TreeNode, y: float) -> None:
     """Centre a box vertically within its subtree, then position its children."""
-    tree_node.box.y = y + (tree_node.height - tree_node.box.height) / 2
-    y += (
-        max(0.0, (tree_node.height - sum(item.height + GAP for item in tree_node.children) + GAP) / 2)
-        if tree_node.children
-        else 0.0
-    )
-    for item in tree_node.children:
-        _position(item, y)
-        y += item.height + GAP
+    node.box.y = y + (node.height - node.box.height) / 2
+    y += (node.height - node.children_height) / 2
+    for child in node.children:
+        _position(child, y)
+        y += child.height + GAP
 
 
-def _curves(tree_node: _TreeNode) -> Iterator[Curve]:
-    for item in tree_node.children:
-        x, y = tree_node.box.x + tree_node.box.width, tree_node.box.y + tree_node.box.rows[0]
-        end_y, end_x = item.box.y + item.box.rows[0], item.box.x
+def _curves(node: _TreeNode) -> Iterator[Curve]:
+    for child in node.children:
+        x, y = node.box.x + node.box.width, node.box.y + node.box.rows[0]
+        end_y, end_x = child.box.y + child.box.rows[0], child.box.x
         middle = (x + end_x) / 2
         path = f"M{x:.1f} {y:.1f} C{middle:.1f} {y:.1f} {middle:.1f} {end_y:.1f} {end_x:.1f} {end_y:.1f}"
-        css_class, colour = ("way alternate", COLOURS[-1]) if item.is_broker else ("way", COLOURS[0])
-        yield Curve(path, colour, css_class, f"{tree_node.box.tooltip} - {item.box.tooltip}", arrow=item.is_broker)
+        css_class, colour = ("curve dashed", COLOURS[-1]) if child.is_broker else ("curve", COLOURS[0])
+        yield Curve(path, colour, css_class, f"{node.box.name} - {child.box.name}", arrow=child.is_broker)

@@ -104,7 +104,7 @@ def test_rebind_applies_all_changes(
         output = run("rebind", broker.url, "orders", str(tmp_path / name))
     else:
         output = run("rebind", broker.url, "orders", "-", stdin=REBINDS[name])
-    assert output == "1 added, 1 removed, 1 in force\n"
+    assert output == "1 added, 1 removed, 1 in total\n"
     (binding,) = broker.exchange("orders").bindings()
     assert (binding.queue, binding.key) == ("green", "k")
     assert binding.arguments == {"x-filter-jms-selector": "a = 1"}

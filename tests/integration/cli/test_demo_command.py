@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import jmsish
-from jmsish.cli.demo import progress
+from jmsish.cli.demo import display
 from jmsish.cli.demo.audit import OrderTracker
 from jmsish.cli.demo.workflow import Queues
 from jmsish.cli.main import main
@@ -155,11 +155,11 @@ def test_progress_bar_on_terminal(capsys: pytest.CaptureFixture[str]) -> None:
         def isatty(self) -> bool:
             return True
 
-    for bar in (None, progress._rich_bar):
+    for bar in (None, display._rich_bar):
         screen = Terminal()
         with pytest.MonkeyPatch.context() as patch:
             if bar is None:  # as if rich were not installed
-                patch.setattr(progress, "_rich_bar", lambda stream: None)
-            with progress.show_progress(10, stream=screen) as update:
-                update(OrderTracker(10, 3, processed=10, head=11))
+                patch.setattr(display, "_rich_bar", lambda stream: None)
+            with display.show_progress(10, stream=screen) as update:
+                update(OrderTracker(10, 3, processed=10, next_order=11))
         assert "10/10" in screen.getvalue().replace(" ", "")

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.cli.demo.audit import Audit, FinalMessage, OrderTracker, compare, inversions, plain_table, table_rows
+from jmsish.cli.demo.audit import Audit, FinalMessage, OrderTracker, compare, count_inversions
+from jmsish.cli.demo.display import plain_table, table_rows
 from jmsish.cli.demo.orders import Order
 from jmsish.cli.demo.plan import Plan
 from jmsish.cli.demo.workflow import Queues, Worker, WorkflowError, collect, produce
@@ -14,12 +15,12 @@ QUEUES = Queues.named("toy")
 
 
 def run_demo(
-    total: int, *, every: int = 7, attempts: int = 3, broker_limit: bool = True, **faults: tuple[int, ...]
+    total: int, *, every: int = 7, attempts: int = 3, broker_dead_letters: bool = True, **faults: tuple[int, ...]
 ) -> Audit:
     orders = [Order(number, f"line {number}") for number in range(1, total + 1)]
     plan = Plan(total, every, attempts)
-    tracker = OrderTracker(total, attempts, broker_limit)
-    broker = FakeBroker(QUEUES.orders, QUEUES.dead, limit=attempts if broker_limit else 0)
+    tracker = OrderTracker(total, attempts, broker_dead_letters)
+    broker = FakeBroker(QUEUES.orders, QUEUES.dead, limit=attempts if broker_dead_letters else 0)
     FakeRunner(broker).execute(produce(orders, QUEUES.orders, 10, tracker))
     FakeRunner(broker, **faults).execute(Worker(plan, tracker, QUEUES, lambda empty: empty < 3).workflow())
     found: dict[str, list[FinalMessage]] = {}
@@ -27,14 +28,14 @@ def run_demo(
     return compare(orders, plan, tracker, found[QUEUES.results], found[QUEUES.dead], found[QUEUES.orders])
 
 
-@pytest.mark.parametrize("broker_limit", [True, False])
+@pytest.mark.parametrize("broker_dead_letters", [True, False])
 @pytest.mark.parametrize("attempts", [1, 2, 3, 5])
 @pytest.mark.parametrize("every", [0, 1, 2, 7])
 @pytest.mark.parametrize("total", [0, 1, 2, 3, 10, 101])
-def test_every_order_is_accounted_for(total: int, every: int, attempts: int, broker_limit: bool) -> None:
-    audit = run_demo(total, every=every, attempts=attempts, broker_limit=broker_limit)
-    assert audit.holds, (audit, audit.notes)
-    assert (audit.lost, audit.doubled, audit.out_of_order, audit.wrong_count) == (0, 0, 0, 0)
+def test_every_order_is_accounted_for(total: int, every: int, attempts: int, broker_dead_letters: bool) -> None:
+    audit = run_demo(total, every=every, attempts=attempts, broker_dead_letters=broker_dead_letters)
+    assert audit.passed, (audit, audit.notes)
+    assert (audit.lost, audit.duplicated, audit.out_of_order, audit.wrong_count) == (0, 0, 0, 0)
     assert audit.connections_cut == audit.consumers_closed == min(total, 1) or total < 3 or attempts == 1
 
 
@@ -47,12 +48,12 @@ def test_default_run_totals() -> None:
 
 def test_lost_result_is_detected() -> None:
     audit = run_demo(20, vanish=(5,))
-    assert audit.lost == 1 and not audit.holds
+    assert audit.lost == 1 and not audit.passed
 
 
 def test_duplicate_is_detected() -> None:
     audit = run_demo(20, keep=(5,))
-    assert audit.doubled == 1 and not audit.holds
+    assert audit.duplicated == 1 and not audit.passed
 
 
 def test_commit_after_cut_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,15 +77,15 @@ def found(*numbers: int) -> list[FinalMessage]:
 
 
 def finished_tracker() -> OrderTracker:
-    tracker = OrderTracker(3, 3, attempts={3: 3})
+    tracker = OrderTracker(3, 3, failures={3: 3})
     tracker.processed, tracker.dead_lettered = 2, 1
     return tracker
 
 
 def test_audit_counts_each_error_type() -> None:
-    assert audit_of(found(1, 2), found(3), finished_tracker()).holds
+    assert audit_of(found(1, 2), found(3), finished_tracker()).passed
     assert audit_of(found(1), found(3), finished_tracker()).lost == 1
-    assert audit_of(found(1, 2, 2), found(3), finished_tracker()).doubled == 1
+    assert audit_of(found(1, 2, 2), found(3), finished_tracker()).duplicated == 1
     assert audit_of(found(2, 1), found(3), finished_tracker()).out_of_order == 1
     assert audit_of([*found(1), FinalMessage(2, "other")], found(3), finished_tracker()).altered == 1
     assert audit_of(found(1, 2, 3), [], finished_tracker()).misrouted == 1
@@ -94,14 +95,14 @@ def test_audit_counts_each_error_type() -> None:
 def test_lenient_audit_tolerates_wrong_counts() -> None:
     tracker = finished_tracker()
     tracker.wrong_count = 2
-    assert not audit_of(found(1, 2), found(3), tracker).holds
+    assert not audit_of(found(1, 2), found(3), tracker).passed
     audit = audit_of(found(1, 2), found(3), tracker, strict=False)
-    assert audit.holds and ("wrong delivery count", "2", "broker-specific") in table_rows(audit)
+    assert audit.passed and ("wrong delivery count", "2", "broker-specific") in table_rows(audit)
 
 
 def test_inversions() -> None:
-    assert inversions([1, 2, 2, 5]) == 0
-    assert inversions([1, 5, 2, 3, 6]) == 2
+    assert count_inversions([1, 2, 2, 5]) == 0
+    assert count_inversions([1, 5, 2, 3, 6]) == 2
 
 
 def test_tracker_detects_reordering_and_wrong_counts() -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import jmsish
-from jmsish.cli.bodies import parse_envelope, to_envelope
+from jmsish.cli.message_format import parse_envelope, to_envelope
 
 SAVED = Path(__file__).parent / "data" / "receive-0.1.0.jsonl"  # written by that version; do not regenerate
 KEPT_HEADERS = ("correlation-id", "type", "reply-to", "priority", "delivery-mode")

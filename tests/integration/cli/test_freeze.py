@@ -144,7 +144,7 @@ def test_freeze_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -
     for arguments, status, expected in [
         (("nowhere",), 1, "no exchange 'nowhere' (status 404)"),
         ((), 2, "EXCHANGE"),
-        (("orders", "--hold", "0"), 2, "--hold"),
+        (("orders", "--hold", "0"), 2, "--max-hold"),
         (("orders", "--rebind", "no-such-file"), 1, "no-such-file"),
         (("orders", "--", "no-such-command"), 1, "no-such-command"),
     ]:

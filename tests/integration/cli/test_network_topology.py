@@ -12,8 +12,8 @@ from xml.etree import ElementTree
 import pytest
 
 import jmsish
-from jmsish.cli.topology import network_render, svg
-from jmsish.cli.topology.network import Address, Network, Route, Router, read
+from jmsish.cli.topology import drawing, network_render
+from jmsish.cli.topology.network import Address, LinkRoute, Network, Router, read
 from jmsish.testing import RouterNetwork
 from tests.support.cli.commands import Run
 
@@ -138,30 +138,30 @@ def large(seed: int) -> Network:
         )
         for number in range(20)
     )
-    routes = tuple(Route(rng.choice(names), f"broker-{number}", (AWKWARD_NAME, "x"), 1) for number in range(5))
+    routes = tuple(LinkRoute(rng.choice(names), f"broker-{number}", (AWKWARD_NAME, "x"), 1) for number in range(5))
     return Network(root, addresses, routes, ((AWKWARD_NAME, AWKWARD_NAME),))
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_boxes_fit_without_overlap(seed: int) -> None:
     picture = network_render.layout(large(seed))
-    boxes = picture.exchanges + picture.queues
+    boxes = picture.boxes
     for one, other in combinations(boxes, 2):
         apart = one.x + one.width <= other.x or other.x + other.width <= one.x
         assert apart or one.y + one.height <= other.y or other.y + other.height <= one.y
     for box in boxes:
-        assert 0 <= box.x and box.x + box.width <= picture.width and svg.TOP <= box.y + 1e-6
+        assert 0 <= box.x and box.x + box.width <= picture.width and drawing.TOP <= box.y + 1e-6
         assert box.y + box.height <= picture.height
         for first, second in box.lines:
             assert (
-                svg._display_width(first) + svg._display_width(second)
-            ) * svg.CHAR_WIDTH + 2 * svg.PADDING <= box.width
+                drawing._display_width(first) + drawing._display_width(second)
+            ) * drawing.CHAR_WIDTH + 2 * drawing.PADDING <= box.width
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_names_are_escaped(seed: int) -> None:
     network = large(seed)
-    ElementTree.fromstring(network_render.draw(network))
+    ElementTree.fromstring(network_render.svg(network))
     for text in (network_render.tree(network), network_render.mermaid(network)):
         text.encode("utf-8")
         assert "\x1b" not in text

@@ -12,8 +12,7 @@ from xml.etree import ElementTree
 import pytest
 
 import jmsish
-from jmsish.cli.topology import svg
-from jmsish.cli.topology import text as drawings
+from jmsish.cli.topology import broker_render, drawing
 from jmsish.cli.topology.broker import Binding, Exchange, Queue, Topology
 from tests.support.cli.commands import Run, RunFailing
 
@@ -49,7 +48,7 @@ def large(exchanges: int = 5, queues: int = 20, seed: int = 1) -> Topology:
             Exchange(name, "headers", alternate, rng.random() < 0.5, "1,234,567 in, 7 routed", tuple(bindings))
         )
     return Topology(
-        AWKWARD_NAME, tuple(found), tuple(Queue(name, name, 3, "3 deep, 1 consumer, 4 in") for name in targets)
+        AWKWARD_NAME, tuple(found), tuple(Queue(name, name, 3, "depth 3, 1 consumer, 4 enqueued") for name in targets)
     )
 
 
@@ -57,15 +56,15 @@ def test_text_tree(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("send", broker.url, "orders/eu.x", "-m", "hello")
     assert run("topology", broker.url).splitlines() == [
         "shop",
-        "├─ amq.fanout (fanout)  0 in, 0 routed",
+        "├─ amq.fanout (fanout)  0 received, 0 routed",
         "│  └─ everything ─0→ exchange orders",
-        "├─ amq.match (headers)  0 in, 0 routed",
-        '│  └─ x-match="all" colour="red" ─0→ green  1 deep, 0 consumers, 1 in',
-        "├─ orders (topic, alternate amq.fanout)  1 in, 1 routed",
-        "│  ├─ eu.# ─1→ blue  1 deep, 0 consumers, 1 in",
-        "│  └─ eu.# ─1→ green  1 deep, 0 consumers, 1 in",
+        "├─ amq.match (headers)  0 received, 0 routed",
+        '│  └─ x-match="all" colour="red" ─0→ green  depth 1, 0 consumers, 1 enqueued',
+        "├─ orders (topic, alternate amq.fanout)  1 received, 1 routed",
+        "│  ├─ eu.# ─1→ blue  depth 1, 0 consumers, 1 enqueued",
+        "│  └─ eu.# ─1→ green  depth 1, 0 consumers, 1 enqueued",
         "└─ unbound queues",
-        "   └─ alone  0 deep, 0 consumers, 0 in",
+        "   └─ alone  depth 0, 0 consumers, 0 enqueued",
     ]
 
 
@@ -80,8 +79,8 @@ def test_subscription_label(broker: jmsish.EmbeddedBroker, run: Run) -> None:
         session.create_durable_consumer(session.create_topic("news"), "daily")
         temporary = session.create_temporary_queue()
         output = run("topology", broker.url)
-    assert "news ─0→ subscription daily of ann  0 deep, 1 consumer" in output
-    assert re.search(r"temporary [0-9a-f]{8}  0 deep", output) and temporary.name not in output
+    assert "news ─0→ subscription daily of ann  depth 0, 1 consumer" in output
+    assert re.search(r"temporary [0-9a-f]{8}  depth 0", output) and temporary.name not in output
 
 
 def test_output_files(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunFailing, tmp_path: Path) -> None:
@@ -97,12 +96,12 @@ def test_output_files(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunF
         "title: 'shop'",
         "---",
         "flowchart LR",
-        '    e0{{"amq.fanout (fanout)<br>0 in, 0 routed"}}',
-        '    e1{{"amq.match (headers)<br>0 in, 0 routed"}}',
-        '    e2{{"orders (topic)<br>0 in, 0 routed"}}',
-        '    q0[("blue<br>0 deep, 0 consumers, 0 in")]',
-        '    q1[("green<br>0 deep, 0 consumers, 0 in")]',
-        '    q2[("alone<br>0 deep, 0 consumers, 0 in")]',
+        '    e0{{"amq.fanout (fanout)<br>0 received, 0 routed"}}',
+        '    e1{{"amq.match (headers)<br>0 received, 0 routed"}}',
+        '    e2{{"orders (topic)<br>0 received, 0 routed"}}',
+        '    q0[("blue<br>depth 0, 0 consumers, 0 enqueued")]',
+        '    q1[("green<br>depth 0, 0 consumers, 0 enqueued")]',
+        '    q2[("alone<br>depth 0, 0 consumers, 0 enqueued")]',
         '    e0 -- "everything (0)" --> e2',
         '    e1 -- "x-match=#34;all#34; colour=#34;red#34; (0)" --> q1',
         '    e2 -- "eu.#35; (0)" --> q0',
@@ -116,8 +115,9 @@ def test_output_files(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunF
 @pytest.mark.parametrize("seed", range(5))
 def test_svg_has_no_overlaps(seed: int) -> None:
     """Boxes do not overlap, text fits its box, and curves avoid the boxes."""
-    picture = svg.layout(large(seed=seed))
-    boxes = picture.exchanges + picture.queues
+    picture = broker_render.layout(large(seed=seed))
+    boxes = picture.boxes
+    exchanges, queues = boxes[:5], boxes[5:]
     assert len(boxes) == 25
     for one, other in combinations(boxes, 2):
         apart = one.x + one.width < other.x or other.x + other.width < one.x
@@ -126,13 +126,13 @@ def test_svg_has_no_overlaps(seed: int) -> None:
         assert 0 <= box.x and box.x + box.width <= picture.width and box.y + box.height <= picture.height
         for first, second in box.lines:
             assert (
-                svg._display_width(first) + svg._display_width(second)
-            ) * svg.CHAR_WIDTH + 2 * svg.PADDING <= box.width
-    left = max(box.x + box.width for box in picture.exchanges)
-    right, start = min(box.x for box in picture.queues), min(box.x for box in picture.exchanges)
+                drawing._display_width(first) + drawing._display_width(second)
+            ) * drawing.CHAR_WIDTH + 2 * drawing.PADDING <= box.width
+    left = max(box.x + box.width for box in exchanges)
+    right, start = min(box.x for box in queues), min(box.x for box in exchanges)
     for curve in picture.curves:
         numbers = [float(each) for each in re.findall(r"[\d.]+", curve.path)]
-        if "alternate" in curve.css_class:
+        if "dashed" in curve.css_class:
             assert 0 < min(numbers) and numbers[2] < start
         else:
             across = numbers[0:1] + numbers[-6::2]
@@ -140,22 +140,22 @@ def test_svg_has_no_overlaps(seed: int) -> None:
 
 
 def test_svg_escapes_names() -> None:
-    root = ElementTree.fromstring(svg.draw(large()).encode("utf-8"))
+    root = ElementTree.fromstring(broker_render.svg(large()).encode("utf-8"))
     boxes = root.findall(f"{SVG}g")
-    assert len(boxes) == 25 and len(root.findall(f"{SVG}path")) == len(svg.layout(large()).curves) >= 40
+    assert len(boxes) == 25 and len(root.findall(f"{SVG}path")) == len(broker_render.layout(large()).curves) >= 40
     names = "".join(title.text or "" for title in root.iter(f"{SVG}title"))
     assert "<&\"'#\\u000a\\u001b[31m]]>--> \\ud800 名前" in names
 
 
 def test_empty_broker() -> None:
     empty = Topology("shop", (), ())
-    assert ElementTree.fromstring(svg.draw(empty)).find(f"{SVG}g") is None
-    assert drawings.tree(empty) == "shop\n" and drawings.mermaid(empty).endswith("flowchart LR\n")
+    assert ElementTree.fromstring(broker_render.svg(empty)).find(f"{SVG}g") is None
+    assert broker_render.tree(empty) == "shop\n" and broker_render.mermaid(empty).endswith("flowchart LR\n")
 
 
 def test_text_and_mermaid_escape_names() -> None:
     """A name cannot move the cursor, end a line or close a label."""
-    tree, flowchart = drawings.tree(large()), drawings.mermaid(large())
+    tree, flowchart = broker_render.tree(large()), broker_render.mermaid(large())
     assert all(char.isprintable() for line in tree.splitlines() for char in line)
     lines = flowchart.splitlines()[4:]
     assert all(line.count('"') == 2 and re.fullmatch(r"    [eq]\d+ ?(\{\{|\[\(|--|-\.).*", line) for line in lines)

@@ -11,7 +11,7 @@ from jmsish.cli.demo.workflow import (
     Action,
     CloseConsumer,
     Commit,
-    Cut,
+    CutConnection,
     Delivery,
     Drain,
     Open,
@@ -103,7 +103,7 @@ class FakeRunner:
             case Rollback():
                 self.broker.requeue(self.received)
                 self.received, self.sent = [], []
-            case Cut():
+            case CutConnection():
                 self.cut()
             case Peek():
                 waiting = self.broker.queues[self.broker.orders]

@@ -26,10 +26,10 @@ HEADERS = (
     "delivery-delay", "delivery-mode",
 )  # fmt: skip
 """The headers that a sender can set."""
-# An envelope also has these, which describe the original send and delivery.
+# An envelope also has the following headers, which describe the original send and delivery.
 _READ_ONLY_HEADERS = ("message-id", "destination", "timestamp", "expiration", "redelivered", "delivery-count")
 _HEADER_NAMES = {name.replace("-", ""): name for name in HEADERS + _READ_ONLY_HEADERS}
-DEAD_LETTER_PREFIX = "x-opt-dead-letter-"
+_DEAD_LETTER_PREFIX = "x-opt-dead-letter-"
 _SHADOWED = "shadowed-properties"
 
 _PROPERTY_TYPES: dict[str, Callable[[str], Any]] = {
@@ -42,14 +42,15 @@ _PROPERTY_TYPES: dict[str, Callable[[str], Any]] = {
     "float": lambda text: jmsish.Float(float(text)),
     "double": lambda text: jmsish.Double(float(text)),
 }
-# These describe the original delivery. A broker may reject a message that carries another user's ID.
+# Properties that are not resent, because they describe the original delivery.
+# A broker may reject a message that carries another user's ID.
 _DELIVERY_PROPERTIES = ("JMSXDeliveryCount", "JMSXUserID")
-# These map to AMQP fields instead of application properties.
+# Properties that map to AMQP fields instead of application properties.
 _FIELD_PROPERTIES = ("JMSXGroupID", "JMSXGroupSeq", "JMS_AMQP_REPLY_TO_GROUP_ID", "JMS_AMQP_TTL")
 
 
 def parse_property(text: str) -> tuple[str, Any]:
-    """Parse `name=value`, which is a string, or `name:type=value`."""
+    """Parse a --property argument: `NAME=VALUE` for a string, or `NAME:TYPE=VALUE`."""
     left, equals, value = text.partition("=")
     name, colon, type_name = left.partition(":")
     if not equals or not name:
@@ -64,6 +65,7 @@ def parse_property(text: str) -> tuple[str, Any]:
 
 
 def parse_header(text: str) -> tuple[str, str]:
+    """Parse the `NAME=VALUE` of a --header argument."""
     name, equals, value = text.partition("=")
     name = _header_name(name)
     if not equals or name not in HEADERS:
@@ -77,7 +79,7 @@ def _header_name(name: str) -> str:
 
 
 def parse_json_message(line: str) -> jmsish.Message:
-    """Create the type of message that fits a JSON value."""
+    """Parse a line of JSON and return the type of message that fits its value."""
     return _infer_message(_parse_line(line))
 
 
@@ -144,6 +146,7 @@ def _parse_line(line: str) -> Any:
 
 
 def _typed_message(type_name: object, value: Any) -> jmsish.Message:
+    """Create a message of an envelope's `type`. If the body does not fit that type, infer one from the body."""
     message: jmsish.Message
     if type_name == "ObjectMessage":
         message = jmsish.ObjectMessage(_from_json(value))
@@ -186,6 +189,7 @@ def _is_binary(value: Any) -> bool:
 
 
 def _from_json(value: Any) -> Any:
+    """Reverse `to_json`: decode binary values, and mark integers above the signed 64-bit range as unsigned."""
     if _is_binary(value):
         with suppress(ValueError):  # otherwise it is an ordinary map that happens to have this key
             return base64.b64decode(value["base64"], validate=True)
@@ -212,7 +216,7 @@ def to_json(value: Any) -> Any:
 
 
 def format_body(body: Any) -> str:
-    """Return text and UTF-8 bytes unchanged, and any other body as JSON."""
+    """Return a body as a line of output: text and UTF-8 bytes unchanged, and anything else as JSON."""
     if body is None:
         return ""
     if isinstance(body, Decimal32):
@@ -241,17 +245,17 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
         "delivery-count": message.delivery_count,
     }
     if isinstance(body, bytes):  # a serialized or compressed body is unusable without these
-        headers["content-encoding"] = _sendable(message.content_encoding)
+        headers["content-encoding"] = _valid_content_header(message.content_encoding)
         if message.content_type != "application/octet-stream":
-            headers["content-type"] = _sendable(message.content_type)
+            headers["content-type"] = _valid_content_header(message.content_type)
     elif isinstance(message, jmsish.TextMessage):
-        headers["content-type"] = _sendable(message.content_type)
+        headers["content-type"] = _valid_content_header(message.content_type)
     properties = {name: to_json(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
     shadowed = {name: value for name, value in message.application_properties.items() if name in _RESERVED_PROPERTIES}
     dead_letter = {
-        name.removeprefix(DEAD_LETTER_PREFIX): to_json(value)
+        name.removeprefix(_DEAD_LETTER_PREFIX): to_json(value)
         for name, value in message.annotations.items()
-        if isinstance(name, str) and name.startswith(DEAD_LETTER_PREFIX)
+        if isinstance(name, str) and name.startswith(_DEAD_LETTER_PREFIX)
     }
     return {
         "headers": {name: value for name, value in headers.items() if value is not None},
@@ -263,7 +267,7 @@ def to_envelope(message: jmsish.Message) -> dict[str, Any]:
     }
 
 
-def _sendable(header: str | None) -> str | None:
+def _valid_content_header(header: str | None) -> str | None:
     """Return a content type or encoding, or None if `send --envelope` would refuse it.
 
     Qpid Proton clients can send non-ASCII values in these fields.

@@ -1,7 +1,7 @@
-"""Draws a timeline of deliveries from the client's `jmsish.trace` log records.
+"""Draws the timeline of `jmsish demo --trace` from the client's `jmsish.trace` log records.
 
-Each message has a lane, and time runs to the right. Consecutive events of the same type share a column. The line
-between two symbols shows where the message was in the meantime.
+Each message has a lane (a row of text), and time runs to the right. Each event is a symbol, and consecutive events of
+the same type share a column. The line between two symbols shows where the message was in the meantime.
 """
 
 from __future__ import annotations
@@ -30,13 +30,14 @@ class TraceEvent:
 class EventStyle:
     """An event's symbol and the line that follows it."""
 
-    mark: str
+    symbol: str
     line: str
     meaning: str
 
 
 QUEUE, BUFFER, APPLICATION, GONE = "·", "─", "━", " "
-_PLAIN = {QUEUE: ".", BUFFER: "-", APPLICATION: "=", GONE: " "}
+"""The line styles: on the queue, in a consumer's buffer, held by the application, and consumed."""
+_ASCII_LINES = {QUEUE: ".", BUFFER: "-", APPLICATION: "=", GONE: " "}
 
 
 STYLES: dict[str, EventStyle] = {
@@ -55,22 +56,22 @@ STYLES: dict[str, EventStyle] = {
 _OTHER = EventStyle("?", QUEUE, "other")
 COLOURS = {"X": "31;1", "D": "31;1", "!": "35;1", "C": "32;1", "A": "32;1", "r": "33", "m": "33", "s": "36", "p": "34"}
 COLOURS |= dict.fromkeys("123456789+", "1")
-HELD = ("prefetched", "handed_over", "enlisted")
+_HELD_BY_CLIENT = ("prefetched", "handed_over", "enlisted")
 MAX_LABEL_LENGTH = 28
 MAX_COLUMN_WIDTH = 3
 RULER_STEP = 20
 
 
 class TraceCollector(logging.Handler):
-    """Collects the events of the messages sent to ``queue`` whose positions, counted from 1, are in ``lanes``."""
+    """Collects the events of some of the messages sent to ``queue``, selected by their position, counted from 1."""
 
-    def __init__(self, queue: str, lanes: range) -> None:
+    def __init__(self, queue: str, positions: range) -> None:
         super().__init__(logging.DEBUG)
         self.queue = queue
-        self.lanes = lanes
+        self.positions = positions
         self.events: list[TraceEvent] = []
         self._sent = 0
-        self._kept: set[str] = set()
+        self._traced_ids: set[str] = set()
 
     def emit(self, record: logging.LogRecord) -> None:
         event = parse_record(record)
@@ -78,17 +79,18 @@ class TraceCollector(logging.Handler):
             return
         if event.event == "sent":
             self._sent += 1
-            if self._sent in self.lanes:
-                self._kept.add(event.message_id)
-        if event.message_id in self._kept:
+            if self._sent in self.positions:
+                self._traced_ids.add(event.message_id)
+        if event.message_id in self._traced_ids:
             self.events.append(event)
 
 
 def add_inferred_events(events: Sequence[TraceEvent], limit: int = 0) -> list[TraceEvent]:
     """Add the events that the client cannot observe.
 
-    If a message is prefetched again while the client still holds it, the connection was lost, along with every other
-    held delivery. If the broker has a delivery ``limit``, the attempt that reaches it dead-letters the message.
+    If a message is prefetched again while the client still holds it, the connection must have been lost, so every
+    message that the client held gets a "lost" event. If the broker has a delivery ``limit`` (0 for none), the attempt
+    that reaches it is followed by a "dead_lettered" event.
     """
     held: dict[str, TraceEvent] = {}
     attempts: Counter[str] = Counter()
@@ -99,7 +101,7 @@ def add_inferred_events(events: Sequence[TraceEvent], limit: int = 0) -> list[Tr
                 lost = replace(last, time=event.time, event="lost")
                 result += _with_dead_letter(lost, attempts, limit, is_attempt=last.event != "prefetched")
             held.clear()
-        if event.event in HELD:
+        if event.event in _HELD_BY_CLIENT:
             held[event.message_id] = event
         else:
             held.pop(event.message_id, None)
@@ -108,7 +110,7 @@ def add_inferred_events(events: Sequence[TraceEvent], limit: int = 0) -> list[Tr
 
 
 def _with_dead_letter(event: TraceEvent, attempts: Counter[str], limit: int, *, is_attempt: bool) -> list[TraceEvent]:
-    """Return the event, followed by a dead-letter event if it is the last allowed attempt."""
+    """Count an attempt, and return the event followed by a dead-letter event if the attempt reaches ``limit``."""
     attempts[event.message_id] += is_attempt
     if is_attempt and attempts[event.message_id] == limit:
         return [event, replace(event, event="dead_lettered")]
@@ -137,7 +139,7 @@ def bare_name(queue: object) -> str:
     return name.partition("://")[2] or name
 
 
-def columns(events: Sequence[TraceEvent]) -> list[int]:
+def assign_columns(events: Sequence[TraceEvent]) -> list[int]:
     """Assign a column to each event, advancing when the event type changes or a message repeats."""
     placed: list[int] = []
     column, event_type, present = -1, "", set[str]()
@@ -158,7 +160,10 @@ def draw(
     plain: bool = False,
     colour: bool = False,
 ) -> str:
-    """Draw the lanes of all messages in `events`, in blocks of the given width, with a legend below."""
+    """Draw a lane for each message, wrapped into blocks of ``width`` characters, with a legend below.
+
+    ``labels`` maps message IDs to lane names. ``plain`` restricts the output to ASCII.
+    """
     ordered = list(events)
     if not ordered:
         return "no events were traced"
@@ -172,11 +177,11 @@ def draw(
     for start in range(0, grid.width, lane_width):
         rows = {lane: grid.row(lane)[start : start + lane_width].rstrip() for lane in lanes}
         block = [
-            f"{names[lane]:>{margin}} {bar} {coloured(row) if colour else row}" for lane, row in rows.items() if row
+            f"{names[lane]:>{margin}} {bar} {add_colours(row) if colour else row}" for lane, row in rows.items() if row
         ]
         if block:
             blocks.append("\n".join([grid.ruler(start, lane_width, margin), *block]))
-    return "\n\n".join([*blocks, legend(ordered, width=width, plain=plain)])
+    return "\n\n".join([*blocks, format_legend(ordered, width=width, plain=plain)])
 
 
 class _Grid:
@@ -184,7 +189,7 @@ class _Grid:
 
     def __init__(self, events: Sequence[TraceEvent], lane_width: int, plain: bool) -> None:
         self.plain = plain
-        placed = columns(events)
+        placed = assign_columns(events)
         self.step = max(1, min(MAX_COLUMN_WIDTH, lane_width // (placed[-1] + 1)))
         self.width = (placed[-1] + 1) * self.step
         self.times: dict[int, float] = {}
@@ -198,10 +203,10 @@ class _Grid:
         lane_events = self.events_by_lane[lane]
         ends = [column for column, _ in lane_events[1:]] + [self.width]
         for (column, event), end in zip(lane_events, ends, strict=True):
-            symbol = STYLES.get(event.event, _OTHER)
-            cells[column] = mark(event)
+            line = STYLES.get(event.event, _OTHER).line
+            cells[column] = symbol_of(event)
             for index in range(column + 1, end):
-                cells[index] = _PLAIN[symbol.line] if self.plain else symbol.line
+                cells[index] = _ASCII_LINES[line] if self.plain else line
         return "".join(cells)
 
     def ruler(self, start: int, lane_width: int, margin: int) -> str:
@@ -212,25 +217,25 @@ class _Grid:
         return " " * (margin + 3) + text
 
 
-def coloured(row: str) -> str:
+def add_colours(row: str) -> str:
     """Add ANSI colours to the symbols in a row."""
     return "".join(f"\x1b[{COLOURS[symbol]}m{symbol}\x1b[0m" if symbol in COLOURS else symbol for symbol in row)
 
 
-def mark(event: TraceEvent) -> str:
+def symbol_of(event: TraceEvent) -> str:
     """Return an event's symbol. A receive is shown as its delivery count."""
     if event.event == "handed_over" and event.count:
         return str(event.count) if event.count < 10 else "+"
-    return STYLES.get(event.event, _OTHER).mark
+    return STYLES.get(event.event, _OTHER).symbol
 
 
-def legend(events: Sequence[TraceEvent], *, width: int = 100, plain: bool = False) -> str:
+def format_legend(events: Sequence[TraceEvent], *, width: int = 100, plain: bool = False) -> str:
     """Explain the symbols that occur and the line styles."""
     occurring = list(dict.fromkeys(event.event for event in events))
     known = [name for name in STYLES if name in occurring]
     others = [name for name in occurring if name not in STYLES]
-    symbols = [f"{STYLES[name].mark} {STYLES[name].meaning}" for name in known]
-    symbols += [f"{_OTHER.mark} {', '.join(others)}"] if others else []
+    symbols = [f"{STYLES[name].symbol} {STYLES[name].meaning}" for name in known]
+    symbols += [f"{_OTHER.symbol} {', '.join(others)}"] if others else []
     locations = [(QUEUE, "on the queue"), (BUFFER, "in a consumer's buffer"), (APPLICATION, "held by the application")]
-    lines = [f"{(_PLAIN[line] if plain else line) * 3} {meaning}" for line, meaning in locations]
+    lines = [f"{(_ASCII_LINES[line] if plain else line) * 3} {meaning}" for line, meaning in locations]
     return "\n".join(textwrap.fill("; ".join(texts), width) for texts in (symbols, lines))

@@ -5,7 +5,15 @@ from __future__ import annotations
 import logging
 import re
 
-from jmsish.cli.demo.trace import LOGGER, TraceCollector, TraceEvent, add_inferred_events, columns, draw, parse_record
+from jmsish.cli.demo.timeline import (
+    LOGGER,
+    TraceCollector,
+    TraceEvent,
+    add_inferred_events,
+    assign_columns,
+    draw,
+    parse_record,
+)
 
 
 def make_events(*steps: tuple[str, str] | tuple[str, str, int]) -> list[TraceEvent]:
@@ -26,8 +34,8 @@ EVENTS = make_events(
 
 
 def test_consecutive_events_share_column() -> None:
-    assert columns(EVENTS) == [0, 0, 1, 1, 2, 3, 4, 5, 6, 6, 7, 8, 9]
-    assert columns(make_events(("sent", "a"), ("sent", "a"))) == [0, 1]
+    assert assign_columns(EVENTS) == [0, 0, 1, 1, 2, 3, 4, 5, 6, 6, 7, 8, 9]
+    assert assign_columns(make_events(("sent", "a"), ("sent", "a"))) == [0, 1]
 
 
 def test_rollback_timeline() -> None:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 import jmsish
-from jmsish.cli import bodies
+from jmsish.cli import message_format
 from jmsish.cli.connection import parse_target, url_with_options
 from jmsish.cli.errors import UsageError
 from jmsish.cli.parsing import parse_destination
@@ -28,7 +28,7 @@ from jmsish.types import Decimal128
     ],
 )
 def test_json_gives_typed_bodies(line: str, body: object) -> None:
-    assert bodies.parse_json_message(line).body == body
+    assert message_format.parse_json_message(line).body == body
 
 
 @pytest.mark.parametrize(
@@ -43,12 +43,12 @@ def test_json_gives_typed_bodies(line: str, body: object) -> None:
 )
 def test_invalid_json_body_is_rejected(line: str, expected: str) -> None:
     with pytest.raises(ValueError, match=expected):
-        bodies.parse_json_message(line)
+        message_format.parse_json_message(line)
 
 
 @pytest.mark.parametrize("body", [None, "text", b"\xff\x00", {"a": 1, "b": b"\x01"}, [1, "two", None]])
 def test_json_round_trip(body: object) -> None:
-    assert bodies.parse_json_message(json.dumps(bodies.to_json(body))).body == body
+    assert message_format.parse_json_message(json.dumps(message_format.to_json(body))).body == body
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_json_round_trip(body: object) -> None:
     ],
 )
 def test_body_formatting(body: object, line: str) -> None:
-    assert bodies.format_body(body) == line
+    assert message_format.format_body(body) == line
 
 
 @pytest.mark.parametrize(
@@ -80,21 +80,21 @@ def test_body_formatting(body: object, line: str) -> None:
     ],
 )
 def test_properties_have_types(text: str, name: str, value: object, kind: type) -> None:
-    assert bodies.parse_property(text) == (name, value)
-    assert type(bodies.parse_property(text)[1]) is kind
+    assert message_format.parse_property(text) == (name, value)
+    assert type(message_format.parse_property(text)[1]) is kind
 
 
 @pytest.mark.parametrize("text", ["novalue", "=x", "n:int=x", "n:byte=300", "n:thing=1", "ok:boolean=maybe"])
 def test_invalid_property_is_usage_error(text: str) -> None:
     with pytest.raises(UsageError, match="--property"):
-        bodies.parse_property(text)
+        message_format.parse_property(text)
 
 
 def test_header_name_spellings() -> None:
-    assert bodies.parse_header("priority=9") == ("priority", "9")
-    assert bodies.parse_header("jms_correlation_id=a=b") == ("correlation-id", "a=b")
+    assert message_format.parse_header("priority=9") == ("priority", "9")
+    assert message_format.parse_header("jms_correlation_id=a=b") == ("correlation-id", "a=b")
     with pytest.raises(UsageError, match="--header"):
-        bodies.parse_header("colour=red")
+        message_format.parse_header("colour=red")
 
 
 def test_envelope_parsing() -> None:
@@ -106,14 +106,14 @@ def test_envelope_parsing() -> None:
             "body": "x",
         }
     )
-    message, headers = bodies.parse_envelope(line)
+    message, headers = message_format.parse_envelope(line)
     assert (message.body, dict(message.properties), headers) == (
         "x",
         {"colour": "red", "JMSXGroupSeq": 1},
         {"priority": "9", "type": "order"},
     )
     with pytest.raises(ValueError, match="envelope"):
-        bodies.parse_envelope("[]")
+        message_format.parse_envelope("[]")
 
 
 def test_destinations() -> None:
@@ -142,5 +142,5 @@ def test_options_are_appended_to_url() -> None:
 
 def test_decimals_are_printed_exactly() -> None:
     amount = Decimal128(((6176 - 2) << 113 | 123456).to_bytes(16, "big"))
-    assert bodies.format_body(amount) == "1234.56"
-    assert bodies.to_json({"amount": amount}) == {"amount": "1234.56"}
+    assert message_format.format_body(amount) == "1234.56"
+    assert message_format.to_json({"amount": amount}) == {"amount": "1234.56"}
