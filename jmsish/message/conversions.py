@@ -169,7 +169,10 @@ def convert(value: Any, target: str, label: str) -> Any:
     if target == "string":
         return text_of(value)
     if jms_type == "string":
-        return _PARSERS[target](str(value))
+        try:
+            return _PARSERS[target](str(value))
+        except NumberFormatError as error:
+            raise NumberFormatError(f"{label}: {error}") from None
     if target == "boolean":
         return bool(value)
     if target in ("float", "double"):

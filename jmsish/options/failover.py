@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, fields
 
-from jmsish.options.validators import FLAG, ValidatedOptions, Validator, choice, count, option, seconds
+from jmsish.options.validators import FACTOR, FLAG, ValidatedOptions, Validator, choice, count, option, seconds
 
 _ACTION = Validator(choice("REPLACE", "ADD", "IGNORE").check, lambda name, text: text.upper())
 _ATTEMPTS = count(0, optional=True)
@@ -25,7 +25,7 @@ class FailoverOptions(ValidatedOptions):
     """Longest delay between attempts, in seconds."""
     use_reconnect_back_off: bool = option(True, FLAG)
     """Whether the delay grows after each failed attempt."""
-    reconnect_back_off_multiplier: float = option(2.0, seconds(optional=False))
+    reconnect_back_off_multiplier: float = option(2.0, FACTOR)
     """Factor by which the delay grows after each failed attempt."""
     max_reconnect_attempts: int | None = option(None, _ATTEMPTS)
     """Number of attempts after a connection is lost. None means no limit; 0 disables reconnection."""

@@ -9,7 +9,7 @@ from typing import Any
 from jmsish.options.connection import CONNECTION_FIELDS, OUTCOMES
 from jmsish.options.failover import FAILOVER_FIELDS
 from jmsish.options.suggestions import unknown_option
-from jmsish.options.validators import FLAG, TEXT, count, seconds
+from jmsish.options.validators import FACTOR, FLAG, TEXT, count, seconds
 
 _INTEGER = count(0)
 _LIMIT = count(0, optional=True)
@@ -66,7 +66,7 @@ QPID_NAMES: Mapping[str, tuple[str, Callable[[str, str], Any]]] = {
     "failover.reconnectDelay": ("reconnect_delay", _DELAY_MS.read),
     "failover.maxReconnectDelay": ("max_reconnect_delay", _DELAY_MS.read),
     "failover.useReconnectBackOff": ("use_reconnect_back_off", FLAG.read),
-    "failover.reconnectBackOffMultiplier": ("reconnect_back_off_multiplier", seconds(optional=False).read),
+    "failover.reconnectBackOffMultiplier": ("reconnect_back_off_multiplier", FACTOR.read),
     "failover.maxReconnectAttempts": ("max_reconnect_attempts", _LIMIT.read),
     "failover.startupMaxReconnectAttempts": ("startup_max_reconnect_attempts", _LIMIT.read),
     "failover.warnAfterReconnectAttempts": ("warn_after_reconnect_attempts", _LIMIT.read),

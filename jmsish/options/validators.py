@@ -103,13 +103,27 @@ def seconds(*, optional: bool, per_second: int = 1) -> Validator:
     def read(name: str, text: str) -> Any:
         if optional and text.lower() in ("none", "-1"):
             return None
-        try:
-            number = float(text)
-        except ValueError:
-            raise ValueError(f"{name} must be a number, not {text!r}") from None
-        return number / per_second
+        return _read_number(name, text) / per_second
 
     return Validator(check, read)
+
+
+def _read_number(name: str, text: str) -> float:
+    try:
+        return float(text)
+    except ValueError:
+        raise ValueError(f"{name} must be a number, not {text!r}") from None
+
+
+def _check_factor(name: str, value: Any) -> Any:
+    if isinstance(value, bool) or not isinstance(value, (int, float)):
+        raise TypeError(f"{name} must be a number, not {value!r}")
+    if not 0 <= value <= float_info.max:
+        raise ValueError(f"{name}={value} is out of range (0 or more)")
+    return value
+
+
+FACTOR = Validator(_check_factor, _read_number)
 
 
 def choice(*choices: str) -> Validator:

@@ -580,3 +580,10 @@ def test_value_that_would_be_misread_is_rejected(url: str, advice: str) -> None:
 
 def test_url_from_a_file_with_a_byte_order_mark() -> None:
     assert parse_url("\ufeffamqp://host\r\n") == parse_url("amqp://host")
+
+
+@pytest.mark.parametrize(("value", "error"), [("2", TypeError), (-1, ValueError)])
+def test_backoff_multiplier_is_not_a_duration(value: Any, error: type[Exception]) -> None:
+    with pytest.raises(error, match="reconnect_back_off_multiplier") as raised:
+        FailoverOptions(reconnect_back_off_multiplier=value)
+    assert "seconds" not in str(raised.value)

@@ -427,3 +427,10 @@ def test_properties_round_trip(properties: dict[str, Any]) -> None:
     for name, value in properties.items():
         assert again.get_string_property(name) == message.get_string_property(name)
         assert type(value) is int or type(again.properties[name]) is type(value)
+
+
+def test_number_format_error_names_the_property() -> None:
+    message = Message()
+    message.properties["count"] = "many"
+    with pytest.raises(NumberFormatError, match="'count'.*'many'"):
+        message.get_int_property("count")
