@@ -1,6 +1,6 @@
 """A transacted session with the client and the embedded broker on Qpid Proton.
 
-    pip install "jmsish[proton]"
+    pip install '.[proton]'
     python examples/proton_engine.py [amqp://host]
 
 Set PN_TRACE_FRM=1 to see Proton's own frame trace.

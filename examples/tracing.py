@@ -1,6 +1,6 @@
 """Print the OpenTelemetry spans of a send, a receive, the processing and the commit.
 
-Requires `pip install 'jmsish[otel]' opentelemetry-sdk`.
+Requires `pip install '.[otel]' opentelemetry-sdk`.
 
 Usage: python examples/tracing.py [amqp://host]
 """

@@ -24,12 +24,17 @@ class ConnectionMetaData:
     def __init__(self, core: ClientConnection) -> None:
         remote = core.remote
         self.remote_container_id: str | None = remote.container_id if remote else None
+        """The broker's AMQP container ID."""
         self.remote_properties: Mapping[str, Any] = dict(remote.properties or {}) if remote else {}
+        """The properties of the broker's ``open`` frame."""
         self.remote_capabilities: tuple[str, ...] = tuple(remote.offered_capabilities) if remote else ()
+        """The capabilities that the broker offered."""
         self.profile: Profile = core.profile
         """The broker type, either detected or set by the ``profile`` option."""
         properties = self.remote_properties
         self.broker_product: str = str(properties.get("product") or core.profile.title)
+        """The broker's product name."""
         self.broker_version: str | None = str(properties["version"]) if properties.get("version") else None
+        """The broker's version, or None if it announced none."""
         self.missing: Mapping[str, str] = missing_features(core.profile, self.remote_capabilities)
         """The features that the broker lacks, each with an explanation."""

@@ -191,7 +191,7 @@ class BytesMessage(SequentialMessage):
 
         Returns:
             The bytes, which are empty at the end of the body. For a buffer, the number of bytes stored, or -1 at the
-                end.
+            end.
         """
         self._check_readable()
         size, view = parse_read_target(into)

@@ -171,7 +171,7 @@ class StreamMessage(SequentialMessage):
 
         Returns:
             The bytes, or None if the value is null or the previous call consumed it exactly. For a buffer, the
-                number of bytes stored, or -1 in place of None.
+            number of bytes stored, or -1 in place of None.
         """
         size, view = parse_read_target(into)
         if size is None and self._item_offset < 0:
