@@ -21,7 +21,6 @@ from jmsish.codec import (
     encode_ulong,
 )
 from jmsish.codec.composites import (
-    UINT_MAX,
     ULONG_MAX,
     composite,
     described_fields,
@@ -38,7 +37,6 @@ __all__ = [
     "MODIFIED_FAILED",
     "MODIFIED_FAILED_UNDELIVERABLE",
     "RELEASED",
-    "UINT_MAX",
     "Accepted",
     "AmqpError",
     "Declared",
@@ -49,13 +47,9 @@ __all__ = [
     "Released",
     "TransactionalState",
     "UnknownState",
-    "composite",
     "decode_state",
-    "encode_fields",
     "to_error",
     "to_state",
-    "txn_composite",
-    "typed_field",
 ]
 
 _set = object.__setattr__

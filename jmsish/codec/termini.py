@@ -19,7 +19,7 @@ from jmsish.codec.composites import (
 from jmsish.codec.states import DeliveryState, to_state
 from jmsish.types import Described, Symbol
 
-__all__ = ["Coordinator", "Source", "Target", "Terminus", "to_symbols", "to_terminus"]
+__all__ = ["Coordinator", "Source", "Target", "Terminus", "to_terminus"]
 
 NONE, CONFIGURATION, UNSETTLED_STATE = 0, 1, 2
 """Terminus durability (Part 3, 3.5.5)."""
@@ -109,11 +109,6 @@ def _common_fields(terminus: Source | Target) -> tuple[bytes, ...]:
         TRUE if terminus.dynamic else NULL,
         NULL if properties is None else encode_fields(properties),
     )
-
-
-def to_symbols(value: Any, name: str) -> tuple[str, ...]:
-    """Read one value as a ``multiple`` symbol field."""
-    return symbols_field([value], 0, name)
 
 
 def _read_common_fields(fields: list[Any], name: str) -> dict[str, Any]:

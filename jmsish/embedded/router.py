@@ -8,7 +8,7 @@ from concurrent.futures import TimeoutError as FutureTimeoutError
 from typing import TypeVar
 
 from jmsish.broker.config.router import ROLES, RouterConfig, connector_error, connector_name_error
-from jmsish.broker.config.settings import suggest_name
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.broker.router import views
 from jmsish.broker.router.connectors import Connector as CoreConnector
 from jmsish.broker.router.node import RouterNode

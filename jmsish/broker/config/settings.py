@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypedDict, TypeVar
 from jmsish.broker.common.names import check_queue_name
 from jmsish.broker.config.acl import AccessList
 from jmsish.broker.config.remote_hosts import RemoteHosts
-from jmsish.broker.config.suggestions import suggest_name as suggest_name
+from jmsish.broker.config.suggestions import suggest_name
 
 DEFAULT_DEAD_LETTER = "DLQ"
 OVERFLOWS = ("reject", "drop-head", "block")

@@ -12,7 +12,8 @@ from types import MappingProxyType
 from typing import Any, Final, Literal
 
 from jmsish.broker.common.errors import Rejection
-from jmsish.broker.config.settings import QueueSettings, suggest_name
+from jmsish.broker.config.settings import QueueSettings
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.codec.conditions import NOT_IMPLEMENTED
 from jmsish.types import Symbol
 

@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from jmsish.broker.config.bindings import EXCHANGE, QUEUE, parse_binding
-from jmsish.broker.config.settings import suggest_name
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.broker.exchanges.bindings import ActiveBinding, target_id
 from jmsish.broker.management.authorization import check_binding
 from jmsish.broker.management.exchanges import EXCHANGE_PREFIX, BindingEntity, ExchangeEntity, split_binding_identity

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from math import isfinite
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
 
-from jmsish.broker.config.settings import suggest_name
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.broker.exchanges.exchange import Exchange
 
 if TYPE_CHECKING:

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any, Final
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.scheduler import TimerService
 from jmsish.broker.config.bindings import TOPIC, TYPES
-from jmsish.broker.config.settings import ExchangeSettings, QueueSettings, suggest_name
+from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND

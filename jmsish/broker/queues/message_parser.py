@@ -13,7 +13,7 @@ from typing import Final
 from jmsish.broker.queues.entries import Arrival, History
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import SUBJECT, TO, bare_offset, message_annotations_at, property_at, split_header
-from jmsish.codec.message.prefix_cache import MAX_CREDIT, PATTERN_COST, PrefixPattern, build_pattern
+from jmsish.codec.message.prefix_cache import MAX_BUDGET, PATTERN_COST, PrefixPattern, build_pattern
 from jmsish.codec.message.sections import ExpiryAndGroup, read_expiry_and_group, skip
 
 DEFAULT_PRIORITY: Final = 4
@@ -70,7 +70,7 @@ class MessageParser:
         if pattern is not None:
             head, _, id_end, middle, times_end, tail, _, _, priority = pattern
             if payload.startswith(head) and payload.startswith(middle, id_end) and payload.startswith(tail, times_end):
-                if self._saved < MAX_CREDIT:
+                if self._saved < MAX_BUDGET:
                     self._saved += 1
                 return priority  # type: ignore[no-any-return]
         arrival = read(payload, self._now())

@@ -21,15 +21,8 @@ from jmsish.broker.common.names import check_text
 from jmsish.broker.config import BrokerConfig, ConfigTable, ErrorCollector
 from jmsish.broker.config.hostnames import HostnameIndex
 from jmsish.broker.config.policy import POLICY_KEYS, read_policy
-from jmsish.broker.config.settings import (
-    DEFAULT,
-    IMPLICIT_GROUP,
-    OPEN_VHOST,
-    UNLIMITED,
-    GroupSettings,
-    VhostSettings,
-    suggest_name,
-)
+from jmsish.broker.config.settings import DEFAULT, IMPLICIT_GROUP, OPEN_VHOST, UNLIMITED, GroupSettings, VhostSettings
+from jmsish.broker.config.suggestions import suggest_name
 from jmsish.broker.config.vhosts import read_group, read_vhost
 from jmsish.broker.security.login import SecurityContext
 from jmsish.broker.security.permissions import Permissions

@@ -7,7 +7,7 @@ from typing import Any
 
 from jmsish import _pickling
 from jmsish.codec.decoder import DecodeError, decode
-from jmsish.codec.message.prefix_cache import MAX_CREDIT, PATTERN_COST, PrefixPattern, build_pattern
+from jmsish.codec.message.prefix_cache import MAX_BUDGET, PATTERN_COST, PrefixPattern, build_pattern
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
     DELIVERY_ANNOTATIONS,
@@ -351,7 +351,7 @@ class Reader:
                 except (IndexError, UnicodeDecodeError, DecodeError):
                     pass  # The full parse below reorders the sections or reports the error.
                 else:
-                    if self._budget < MAX_CREDIT:
+                    if self._budget < MAX_BUDGET:
                         self._budget += 1
                     return received, None
         try:

@@ -19,7 +19,7 @@ PATTERN_COST = 16
 """Building a pattern takes as long as parsing several messages, so each link has a budget for it. Every message adds 1
 to the budget, and building a pattern subtracts this amount.
 """
-MAX_CREDIT = 64
+MAX_BUDGET = 64
 """The budget stops growing at this value while messages match the pattern."""
 _MAX_PATTERN_BYTES = 1024
 

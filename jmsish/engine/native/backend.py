@@ -7,6 +7,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Protocol
 
 from jmsish.codec import NULL, TRUE, encode_binary, encode_boolean, encode_uint
+from jmsish.codec.composites import composite
 from jmsish.codec.frames import AMQP_FRAME, HEADER, frame
 from jmsish.codec.performatives import (
     TRANSFER,
@@ -17,7 +18,7 @@ from jmsish.codec.performatives import (
     encode_disposition,
     encode_end,
 )
-from jmsish.codec.states import AmqpError, DeliveryState, composite
+from jmsish.codec.states import AmqpError, DeliveryState
 
 if TYPE_CHECKING:
     from jmsish.engine.native.connection import Engine

@@ -18,6 +18,7 @@ from __future__ import annotations
 from typing import Any
 
 from jmsish.codec import NULL, DecodeError, encode_binary, encode_string, encode_symbol, encode_symbols, encode_ubyte
+from jmsish.codec.composites import composite, symbols_field, typed_field
 from jmsish.codec.conditions import CONNECTION_FORCED, DECODE_ERROR, FRAMING_ERROR, UNAUTHORIZED_ACCESS, ProtocolError
 from jmsish.codec.frames import (
     AMQP_HEADER,
@@ -29,8 +30,6 @@ from jmsish.codec.frames import (
     read_descriptor,
 )
 from jmsish.codec.performatives import decode_list
-from jmsish.codec.states import composite, typed_field
-from jmsish.codec.termini import to_symbols
 from jmsish.engine.events import AUTHENTICATED, SASL_DECIDED, SASL_DEFERRED, Event
 from jmsish.sasl.mechanisms import SYSTEM_ERROR
 from jmsish.sasl.negotiation import ClientMechanism, SaslClient, SaslServer, ServerMechanism, StepResult, Verdict
@@ -265,7 +264,7 @@ class Handshake:
 
     def _on_mechanisms(self, fields: list[Any]) -> None:
         assert self.client is not None
-        self.offered = to_symbols(fields[0] if fields else None, "sasl-mechanisms.sasl-server-mechanisms")
+        self.offered = symbols_field(fields, 0, "sasl-mechanisms.sasl-server-mechanisms")
         self._chosen = self.client.choose(self.offered)
         initial = self._chosen.start()
         self._send(

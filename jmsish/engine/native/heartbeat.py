@@ -6,8 +6,8 @@ early.
 
 from __future__ import annotations
 
+from jmsish.codec.composites import UINT_MAX
 from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, ProtocolError
-from jmsish.codec.states import UINT_MAX
 
 
 class Heartbeat:

@@ -16,6 +16,7 @@ import uuid
 from dataclasses import dataclass, field
 
 from jmsish.codec import NULL, TRUE, encode_binary, encode_boolean, encode_string, encode_uint, encode_ushort
+from jmsish.codec.composites import composite
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.frames import HEADER, MIN_MAX_FRAME_SIZE, frame
 from jmsish.codec.performatives import (
@@ -31,7 +32,7 @@ from jmsish.codec.performatives import (
     Flow,
     encode_close,
 )
-from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, TransactionalState, composite
+from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, TransactionalState
 from jmsish.codec.termini import Coordinator, Source
 from jmsish.engine.native.backend import Backend, disposition_frame
 from jmsish.engine.native.connection import Engine

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from jmsish.codec import NULL
+from jmsish.codec.composites import composite
 from jmsish.codec.frames import HEADER, frame
-from jmsish.codec.states import composite
 
 FIELDS_OFFSET = 11
 """Where the field list starts in Proton's frames: after the header and a three-byte descriptor."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from jmsish.codec import encode_symbols
+from jmsish.codec.composites import encode_fields
 from jmsish.codec.states import (
     Accepted,
     AmqpError,
@@ -19,7 +20,6 @@ from jmsish.codec.states import (
     Rejected,
     Released,
     TransactionalState,
-    encode_fields,
 )
 from jmsish.codec.termini import UNSETTLED_STATE, Coordinator, Source, Target, Terminus
 from jmsish.engine.proton import bindings as pn

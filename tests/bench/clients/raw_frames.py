@@ -8,10 +8,11 @@ from struct import Struct
 from urllib.parse import urlsplit
 
 import jmsish
+from jmsish.codec.composites import txn_composite
 from jmsish.codec.frames import frame
 from jmsish.codec.message import encode_for_send
 from jmsish.codec.performatives import DISPOSITION, TRANSFER, Flow
-from jmsish.codec.states import ACCEPTED, txn_composite
+from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.codec.transactions import ENCODED_DECLARE, encode_discharge
 from jmsish.engine.native.connection import Engine

@@ -7,9 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from jmsish.codec import encode_binary, encode_string, encode_symbol, encode_uint
+from jmsish.codec.composites import composite
 from jmsish.codec.frames import AMQP_HEADER, EMPTY_FRAME, SASL_FRAME, frame
 from jmsish.codec.performatives import Flow, encode_attach, encode_close, encode_disposition, encode_open
-from jmsish.codec.states import ACCEPTED, AmqpError, Modified, TransactionalState, composite
+from jmsish.codec.states import ACCEPTED, AmqpError, Modified, TransactionalState
 from jmsish.codec.termini import Source, Target
 from jmsish.engine.native.connection import Engine
 from jmsish.engine.trace import IN, OUT, FrameReader, TracedEngine, engine_class, set_tracer_factory

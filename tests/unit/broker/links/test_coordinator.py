@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.codec import FALSE, NULL, TRUE, encode_binary, encode_uint
+from jmsish.codec.composites import composite
 from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED,
@@ -14,7 +15,6 @@ from jmsish.codec.states import (
     Modified,
     Rejected,
     TransactionalState,
-    composite,
 )
 from jmsish.codec.termini import Coordinator
 from jmsish.codec.transactions import Declare, Discharge

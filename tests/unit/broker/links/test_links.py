@@ -18,6 +18,7 @@ from jmsish.codec import (
     encode_symbol,
     encode_uint,
 )
+from jmsish.codec.composites import composite
 from jmsish.codec.states import (
     ACCEPTED,
     MODIFIED_FAILED_UNDELIVERABLE,
@@ -25,7 +26,6 @@ from jmsish.codec.states import (
     Rejected,
     TransactionalState,
     UnknownState,
-    composite,
 )
 from jmsish.codec.termini import Source, Target
 from jmsish.types import Byte, Described, Symbol, ULong
