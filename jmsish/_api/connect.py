@@ -55,7 +55,7 @@ def create_core(
     ssl_context: ssl.SSLContext | None = None,
     fetch: FetchToken = fetch_token,
 ) -> ClientConnection:
-    """Create a client connection that has no transport yet. ``fetch`` renews tokens."""
+    """Create the protocol state of a connection, which has no transport yet. ``fetch`` renews access tokens."""
     if client_id is not None:
         check_client_id(client_id)
     broker = target.alternatives[0]

@@ -142,7 +142,10 @@ def new_consumer(
 
 
 class BodyReader:
-    """Reads a body as a given type before the delivery is consumed, so that a mismatch can leave it unread."""
+    """Reads a message's body as a given type, for ``receive_body``.
+
+    It is called before the delivery is consumed, so that a message of another type can stay with the consumer.
+    """
 
     def __init__(self, type: type[Any], to_message: Callable[[Delivery], Message]) -> None:
         self.body: Any = None

@@ -262,7 +262,7 @@ class BaseJMSProducer(ProducerSettings):
         return self
 
     def clear_properties(self) -> Self:
-        """Remove this producer's properties, and return it. Messages keep their own properties."""
+        """Remove this producer's properties, and return this producer. Messages keep their own properties."""
         self._prototype.clear_properties()
         self._properties = {}
         return self

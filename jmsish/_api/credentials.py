@@ -102,7 +102,7 @@ FetchToken = Callable[[ConnectionTarget], "str | None | Awaitable[str | None]"]
 def cbs_client(
     core: ClientConnection, target: ConnectionTarget, token: str | None, fetch: FetchToken
 ) -> CbsClient | None:
-    """Return the client for claims-based security, or None if the ``cbs`` option is off."""
+    """Return the client for claims-based security (CBS), or None if the ``cbs`` option is off."""
     if not target.options.cbs:
         return None
     renew = partial(fetch, target) if target.options.token is not None else None
@@ -164,13 +164,16 @@ def _call_token_function(target: ConnectionTarget) -> Any:
 
 
 def token_error(target: ConnectionTarget, reason: str) -> JMSSecurityError:
-    """Create the error for a failed token function. ``reason`` must not quote its exception, which may hold secrets."""
+    """Create the error for a failed token function.
+
+    ``reason`` must not quote the exception that the function raised, because that may hold secrets.
+    """
     return JMSSecurityError(f"cannot connect to {target.peer}: no token is available: {reason} (stage: SASL)")
 
 
 @contextmanager
 def as_failed_attempt(broker: ConnectionTarget, stage: str) -> Iterator[None]:
-    """Treat a bad token or TLS file as one failed connection attempt, because it may be valid on the next."""
+    """Treat a bad token or TLS file as one failed connection attempt: the next attempt may find a valid one."""
     try:
         yield
     except (TypeError, ValueError, ImportError) as error:

@@ -27,14 +27,18 @@ _MAX_DELAY = 5.0
 
 
 def retry_delay(failures: int) -> float:
-    """Return the seconds to wait after consecutive failures of one message, so that it cannot cause a busy loop."""
+    """Return the seconds to wait after consecutive failures of one message. The wait prevents a busy loop."""
     if failures <= IMMEDIATE_RETRIES:
         return 0.0
     return min(_FIRST_DELAY * 2.0 ** min(failures - IMMEDIATE_RETRIES - 1, 64), _MAX_DELAY)
 
 
 def check_not_in_completion(callback: Any, action: str, session: ClientSession | None = None) -> None:
-    """Reject a call from a completion callback that it would wait for. ``session`` None means any (JMS 3.1, 7.3.4)."""
+    """Raise if ``action`` waits for completion callbacks and would deadlock inside one (JMS 3.1, 7.3.4).
+
+    ``callback`` is the callback that the caller is running in, if any. If ``session`` is given, only the callbacks of
+    that session count.
+    """
     completion = getattr(callback, "__self__", None)
     if isinstance(completion, Completion) and session in (None, completion.session):
         raise IllegalStateError(f"cannot {action} inside a completion callback: do it after the callback returns")

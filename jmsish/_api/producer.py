@@ -166,7 +166,10 @@ class BaseProducer(ProducerSettings):
     def _encode(
         self, body: Any, destination: Destination, overrides: Overrides, needs_message: bool
     ) -> tuple[Message | None, bytes, DeliveryMode]:
-        """Encode a send. A message object is created only if encoding needs one or ``needs_message`` is set."""
+        """Return the message for a send, its encoding and its delivery mode.
+
+        The message is None if the body could be encoded without creating one, unless ``needs_message`` is set.
+        """
         is_bare_body = body.__class__ is str or not is_message(body)
         if body is ...:
             raise TypeError("nothing to send: pass a message, a body, json= or stream=")
@@ -201,7 +204,7 @@ class BaseProducer(ProducerSettings):
         return None
 
     def _encode_body(self, body: Any, destination: Destination) -> bytes:
-        """Encode a bare body with a cached template. This is the fast path."""
+        """Encode a body from a cached template, without creating a message object. This is the fast path."""
         key = (
             destination, self._delivery_mode, self._priority, self._time_to_live, self._disable_message_id,
             self._disable_message_timestamp,

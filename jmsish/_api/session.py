@@ -22,14 +22,14 @@ _INDIVIDUAL = AcknowledgeMode.INDIVIDUAL  # before Python 3.12, this lookup is t
 
 
 class BaseAcknowledger:
-    """A received message's reference to its session."""
+    """Connects a received message to its session, so that the message's ``acknowledge`` can reach the broker."""
 
     __slots__ = ("_session", "_delivery", "deliveries")
 
     def __init__(self, session: BaseSession, delivery: Delivery | None) -> None:
         self._session = session
         self._delivery = delivery
-        # A reconnect replaces the session's tracker, so an old message cannot acknowledge new ones.
+        # A reconnect replaces the session's delivery tracker, so an old message cannot acknowledge new ones.
         self.deliveries = session._core.deliveries
 
 
@@ -91,7 +91,7 @@ class BaseSession(FactoryMethods):
         individual = core.mode is _INDIVIDUAL
         if individual or acknowledger.deliveries is not core.deliveries:
             acknowledger = self._acknowledger = self._acknowledger_class(self, delivery if individual else None)
-        if delivery.link.session is not core.engine_session:  # its connection has just been lost
+        if delivery.link.session is not core.engine_session:  # it arrived on a connection since lost
             acknowledger = self._acknowledger_class(self, None)
             acknowledger.deliveries = DeliveryTracker(core)
         message._owner = acknowledger

@@ -1,4 +1,8 @@
-"""Splits the source of ``send(stream=...)`` into frame-sized parts."""
+"""Splits the source of ``send(stream=...)`` into frame-sized parts.
+
+A message's *head* is its encoding up to the body. A *chunk* is one read from the source, and a *part* is the payload of
+one transfer frame.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ def stream_message(message: Any) -> BytesMessage:
 
 
 def stream_size(stream: Any) -> int | None:
-    """Return the number of bytes left in a source, or None if unknown. Devices report 0, which counts as unknown."""
+    """Return the number of bytes left in a source, or None. 0 counts as unknown, because devices report it."""
     if isinstance(stream, (bytes, bytearray, memoryview)):
         return memoryview(stream).nbytes
     try:

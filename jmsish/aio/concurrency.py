@@ -88,22 +88,26 @@ def current_scope() -> Scope:
 
 
 def has_ended(scope: Scope) -> bool:
+    """Return whether a scope's connections are unusable, because this is a forked child or the loop is closed."""
     pid, loop = scope
     return pid != os.getpid() or loop.is_closed()
 
 
 def check_handler(handler: Handler) -> None:
-    """Accept both plain and async functions."""
+    """Do nothing: unlike the threaded worker, this one accepts both plain and async functions."""
 
 
 class HandlerRunner:
-    """Calls a handler for one slot. A plain function runs in a thread, so that it cannot block the event loop."""
+    """Calls a worker's handler, one call at a time.
+
+    A plain function runs in a thread, so that it cannot block the event loop.
+    """
 
     def __init__(self, handler: Handler) -> None:
         self._handler = handler
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         if not handler.is_async:
-            # Not an executor: the loop's own has few threads, and any executor makes Ctrl-C wait for the handler.
+            # Not an executor: the default one has few threads, and any executor makes Ctrl-C wait for the handler.
             Thread(target=self._run_calls, name=f"jmsish {handler.name}", daemon=True).start()
 
     async def call(self, body: object, context: ListenerContext) -> object:

@@ -165,7 +165,7 @@ class MessageConsumer(BaseConsumer, Closeable):
         session = self._session
         session._driver.call(self._core.begin_close)
         listeners = session._listeners
-        if listeners is not None and listeners.consumer is self._core and not listeners.is_inside:
+        if listeners is not None and listeners.consumer is self._core and not listeners.is_within_listener:
             await listeners.wait_until_idle()
         await self._wait_for_receive()
         await session._driver.run(self._core.close())

@@ -10,9 +10,9 @@ from jmsish._api.arguments import Duration, to_destination
 from jmsish._api.context import BaseContext, BaseJMSConsumer, BaseJMSProducer, ContextGroup
 from jmsish.aio.closing import Closeable
 from jmsish.aio.consumer import Listener, MessageConsumer, QueueBrowser
-from jmsish.aio.exclusive import SessionGuard
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
+from jmsish.aio.session_guard import SessionGuard
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message

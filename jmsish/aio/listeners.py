@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
 from jmsish._api.listeners import IMMEDIATE_RETRIES, NO_AUTOMATIC_ROLLBACK, retry_delay
-from jmsish.aio.exclusive import LISTENER_CALL
+from jmsish.aio.session_guard import LISTENER_CALL
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import is_cancelled
 from jmsish.drivers.client.aio_timeouts import wait_for
@@ -41,7 +41,7 @@ class ListenerTask:
         return asyncio.current_task() is self._task
 
     @property
-    def is_inside(self) -> bool:
+    def is_within_listener(self) -> bool:
         """Whether the caller is the running listener, or a task that it created."""
         inside = LISTENER_CALL.get()
         return self.is_current or (inside is not None and inside is self._session._exclusive.listener_call)
@@ -91,7 +91,7 @@ class ListenerTask:
                 log.warning("a broker request failed during message delivery: %s", error)
 
     async def _deliver(self) -> int:
-        """Call one listener. Return its message's number of consecutive failures, or 0 on success."""
+        """Pass one message to its listener. Return how often in a row that message has failed, or 0 on success."""
         driver, core = self._session._driver, self._session._core
         await driver.refresh()
         if core.controller is not None and core.controller.accepted is None:

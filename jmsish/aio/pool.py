@@ -22,7 +22,7 @@ MAX_CACHED_PRODUCERS = 32
 
 
 class SharedConnection:
-    """Connects on first use, and again after the connection has failed."""
+    """A connection for many sessions. It is opened on first use, and opened again after it has failed."""
 
     def __init__(self, settings: ConnectionSettings) -> None:
         self.settings = settings
@@ -98,7 +98,7 @@ class SharedConnection:
 class CachingSession:
     """A session with a producer for each destination.
 
-    Unlike an anonymous producer, these reveal a missing or forbidden destination before anything is sent.
+    Unlike an anonymous producer, such a producer detects a missing or forbidden destination before anything is sent.
     """
 
     def __init__(self, session: Session) -> None:

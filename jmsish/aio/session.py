@@ -12,9 +12,9 @@ from jmsish._api.listeners import check_not_in_completion
 from jmsish._api.session import BaseAcknowledger, BaseSession
 from jmsish.aio.closing import Closeable
 from jmsish.aio.consumer import MessageConsumer, QueueBrowser
-from jmsish.aio.exclusive import SessionGuard
 from jmsish.aio.listeners import ListenerTask
 from jmsish.aio.producer import MessageProducer
+from jmsish.aio.session_guard import SessionGuard
 from jmsish.aio.streams import open_body
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer

@@ -1,4 +1,4 @@
-"""File-like access to streamed message bodies."""
+"""Streamed message bodies: file-like access to a received body, and non-blocking reads from a source to send."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """The receive, handle and commit loop that a worker runs for each unit of concurrency.
 
-A slot keeps a failed message and retries it itself. Returning it would use up the broker's delivery limit, at which
-RabbitMQ deletes a message. The handler's sends are buffered until it returns, so undoing an attempt needs no rollback
-at the broker, and works without transactions.
+Each such loop is a *slot*. A slot keeps a failed message and retries it locally. Returning the message to the broker
+would count toward the broker's delivery limit, at which RabbitMQ deletes it. A handler's sends are buffered until the
+handler returns, so undoing an attempt needs no rollback at the broker, and works without transactions.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class _RollbackRequired(Exception):
     def __init__(self, error: Exception) -> None:
         super().__init__(error)
         self.error = error
-        # A full destination withheld credit. This send left no trace, so on its own it could be repeated.
+        # A full destination withheld credit, so this send never reached the broker and can be repeated.
         self.was_blocked = isinstance(error, OperationTimeoutError) and not error.outcome_unknown
 
 
@@ -61,7 +61,7 @@ class _Batch:
     size: int = 0
     dead_lettered: int = 0
     attempts: int = 0  # for the latest message
-    temporary_replies: list[OutgoingMessage] = field(default_factory=list)
+    temporary_replies: list[OutgoingMessage] = field(default_factory=list)  # to temporary destinations; sent last
 
 
 class Slot:
@@ -269,7 +269,7 @@ class Slot:
         if batch.attempts >= self._retry.max_attempts:
             if await self._dead_letter(message, batch, error):
                 return False
-            delay = max(delay, _MIN_RECOVERY_DELAY)  # the message stays here, so the handler may as well try again
+            delay = max(delay, _MIN_RECOVERY_DELAY)  # dead-lettering failed, so the handler gets another attempt
         await self._pause(delay)
         return True
 
@@ -284,7 +284,7 @@ class Slot:
             raise _Abandoned
 
     async def _reject(self, message: Message, batch: _Batch, error: Exception) -> None:
-        """Dead-letter a message that the handler cannot be given, however long that takes."""
+        """Dead-letter a message that must not reach the handler, retrying until the dead letter is accepted."""
         delay = _MIN_RECOVERY_DELAY
         while not await self._dead_letter(message, batch, error):
             await self._pause(delay)

@@ -58,7 +58,7 @@ class OutgoingMessage(NamedTuple):
 
 
 class _Completed:
-    """An awaitable that is already done, so that a forgotten ``await`` cannot lose a send."""
+    """The result of ``ListenerContext.send``. It is already done, so a forgotten ``await`` cannot lose the send."""
 
     def __await__(self) -> Generator[None, None, None]:
         yield from ()

@@ -14,7 +14,7 @@ from jmsish.message import Message
 ORIGINAL_DESTINATION = "jmsish_original_destination"
 MAX_ERROR_LENGTH = 1000
 
-# A dead letter must not expire, and Artemis would drop it as a duplicate when it is moved back.
+# A dead letter must not expire. With its duplicate ID, Artemis would drop it when it is moved back to its queue.
 _OMITTED_PROPERTIES = ("JMSXDeliveryCount", "JMS_AMQP_TTL", "_AMQ_DUPL_ID")
 
 

@@ -19,17 +19,17 @@ from jmsish.message.received_copy import copy_as_received
 if sys.version_info >= (3, 14):
     from annotationlib import Format
 
-    # By default, this would evaluate every annotation, and fail on a name that exists only for type checkers.
+    # By default, signature() evaluates every annotation, and fails on a name that exists only for type checkers.
     _signature = partial(inspect.signature, annotation_format=Format.FORWARDREF)
 else:
     _signature = inspect.signature
 
 
 class Handler:
-    """An application function, with the conversion that its signature selects.
+    """An application's handler function, and how to call it with a message.
 
     Attributes:
-        decode: Converts a message to the function's first argument.
+        decode: Converts a message to the function's first argument, as that parameter's annotation specifies.
         call: Calls the function, given that argument and a context.
     """
 
@@ -69,7 +69,7 @@ def _read_signature(function: Callable[..., Any]) -> tuple[Callable[[object, Lis
 
 
 def _resolve(annotation: object, function: object) -> object:
-    """Evaluate one annotation. The function's others may use names that exist only for type checkers."""
+    """Evaluate only this annotation, because the function's other annotations may name types that are not imported."""
     namespace = getattr(function, "__globals__", None) or getattr(inspect.getmodule(function), "__dict__", {})
     holder = SimpleNamespace(__annotations__={"body": annotation})
     try:

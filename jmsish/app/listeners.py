@@ -31,7 +31,7 @@ class RetryPolicy:
     def record_rollback(self, message: Message, attempts: int, error: Exception) -> None:
         if message.jms_message_id is not None:
             self.rollbacks[message.jms_message_id] = (attempts, error.with_traceback(None))
-            if len(self.rollbacks) > _MAX_REMEMBERED_ROLLBACKS:  # other processes have received these messages
+            if len(self.rollbacks) > _MAX_REMEMBERED_ROLLBACKS:  # the oldest was probably redelivered elsewhere
                 self.rollbacks.popitem(last=False)
 
     def history(self, message: Message) -> tuple[int, Exception | None]:

@@ -27,7 +27,7 @@ class StoreError(JMSError):
 
 
 class MessageRecord(NamedTuple):
-    """One message in one queue."""
+    """One message in one queue. ``body`` and ``queue`` are ids, and times are seconds since the epoch."""
 
     body: int
     queue: int

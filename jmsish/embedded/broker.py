@@ -121,7 +121,7 @@ class EmbeddedBroker:
         if authenticator is not None:
             check_authenticator(authenticator)
         self._authenticator = authenticator
-        self._name = _free_name() if name is None else _check_name(name)
+        self._name = _unused_name() if name is None else _check_name(name)
         self._config = _read_config(config)
         self._directory = os.path.dirname(os.fspath(config)) if isinstance(config, (str, os.PathLike)) else ""
         self._clock = time.time if clock is None else clock
@@ -141,6 +141,7 @@ class EmbeddedBroker:
             raise error.in_file(os.fspath(config)) from error
 
     def _prepare(self) -> None:
+        """Create the state for one run: the broker or router, its driver and the users file."""
         self._core, self._driver = self._create_core(BrokerConfig.from_mapping(self._config))
         self._driver.tasks.dial = Dialer(self._driver, self._sockets).dial
         self._reactor: SocketReactor | None = None
@@ -353,6 +354,7 @@ class EmbeddedBroker:
         return listener
 
     def _sockets(self) -> SocketReactor:
+        """Return the reactor that serves all sockets, starting it on first use."""
         with self._lifecycle_lock:
             if not self._running:  # a connector can race with stop()
                 raise IllegalStateError(f"the broker {self._name!r} is stopped")
@@ -589,7 +591,7 @@ class EmbeddedBroker:
 
         Args:
             name: The exchange or its name.
-            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+            timeout: Longest wait for another caller's :meth:`freeze`, in seconds. 0 does not wait; None has no limit.
 
         Raises:
             InvalidDestinationError: The exchange does not exist.
@@ -607,9 +609,11 @@ class EmbeddedBroker:
     def freeze(self, *names: Name, timeout: float | None = None, max_hold: float | None = None) -> Freeze:
         """Prepare a freeze of several exchanges. They are acquired in name order, which avoids deadlock.
 
+        While an exchange is frozen, messages sent to it wait, so that several bindings can be changed as one step.
+
         Args:
             *names: The exchanges or their names.
-            timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
+            timeout: Longest wait for another caller's freeze, in seconds. 0 does not wait; None has no limit.
             max_hold: Seconds after which the broker ends the freeze. None means 30.
 
         Returns:
@@ -648,7 +652,7 @@ class EmbeddedBroker:
         return self._call(self._broker.transactions)
 
 
-def _free_name() -> str:
+def _unused_name() -> str:
     """Generate a name that no running broker in this process has."""
     taken = registry.running()
     return next(name for number in _numbers if (name := f"broker-{number}") not in taken)

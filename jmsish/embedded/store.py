@@ -61,7 +61,10 @@ class StoreDriver(BrokerDriver):
         self._store_thread.start()
 
     def call(self, function: Callable[[], _T]) -> _T:
-        """Run a function under the broker lock. If it makes an administrative change, wait until that is synced."""
+        """Run a function under the broker lock.
+
+        If it makes an administrative change, such as declaring a queue, wait until that change is on disk.
+        """
 
         def run() -> tuple[_T, bool]:
             version = self._journal.version
@@ -106,7 +109,7 @@ class StoreDriver(BrokerDriver):
             return read_bodies(database, body_ids)
 
     def stop(self, *, send_close: bool = True) -> None:
-        """Answer the operations in flight, close the connections, write what remains and release the store."""
+        """Answer the pending sends and commits, close the connections, write what remains and release the store."""
         if self.stopped:
             return
 

@@ -103,7 +103,7 @@ def _format_fields(code: int, fields: list[Any], *, secret: bool = False) -> str
 
 
 def _format_control(payload: bytes) -> str:
-    """Format a declare or discharge message. Return an empty string for any other message."""
+    """Format a transaction's declare or discharge message. Return an empty string for any other message."""
     if payload[:5] not in (b"\x00Sw\x00S", b"\x00Sw\x00\x80") or len(payload) > 256:
         return ""
     value = decode(payload, 3)[0]
@@ -160,7 +160,7 @@ OUT, IN = "->", "<-"
 """Directions, from the local point of view."""
 
 MAX_FRAME_SIZE = 1 << 28
-"""A larger size means that the data is not AMQP, and parsing stops."""
+"""A frame header that announces more bytes means that the data is not AMQP, and parsing stops."""
 
 _read_header = Struct(">IBBH").unpack_from
 _ATTACH, _TRANSFER, _DETACH = 0x12, 0x14, 0x16

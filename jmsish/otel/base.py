@@ -29,7 +29,7 @@ class BaseTracedProducer(BaseProducer):
     """Adds the current trace context to sent messages."""
 
     def _begin(self, settings: dict[str, Any]) -> Operation | None:
-        """Start a send's span, and update its arguments in place. Return None if it has no valid destination."""
+        """Start the span of a send and update ``settings``, its arguments. Return None without a valid destination."""
         connection = self._core.session.connection
         target = settings.get("destination") or self._core.destination
         if isinstance(target, str):
@@ -131,7 +131,7 @@ def _set_subscription_name(operation: Operation, consumer: ClientConsumer) -> No
 
 @contextmanager
 def settlement_span(connection: ClientConnection, name: str, message: Message | None = None) -> Iterator[None]:
-    """Record the block as the settlement of one message, or of all that the session has received."""
+    """Record the block as a span that settles ``message``, or else every message that the session has received."""
     telemetry = telemetry_of(connection)
     links = [] if message is None else links_to(message)
     destination = None if message is None else message.jms_destination

@@ -4,7 +4,7 @@ By default, the context goes into the annotations ``x-opt-traceparent`` and ``x-
 (AMQP 3.2.10). Java and Azure instrumentation reads only application properties, so it can go there instead.
 
 Reading follows the W3C draft "Trace Context: AMQP protocol": annotations come before properties, and values may be text
-or binary. Names may have the prefix or not.
+or binary. The ``x-opt-`` prefix of the names is optional.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ def sleep(seconds: float) -> None:
 
 
 class Event:
-    """An event whose ``wait`` accepts any timeout."""
+    """An event whose ``wait`` also accepts a timeout above ``threading.TIMEOUT_MAX``."""
 
     def __init__(self) -> None:
         self._event = threading.Event()
@@ -91,6 +91,7 @@ current_scope = os.getpid
 
 
 def has_ended(scope: Scope) -> bool:
+    """Return whether a scope's connections are unusable, because this is a forked child."""
     return scope != os.getpid()
 
 
@@ -100,7 +101,7 @@ def check_handler(handler: Handler) -> None:
 
 
 class HandlerRunner:
-    """Calls a handler for one slot, in the slot's thread."""
+    """Calls a worker's handler directly, in the caller's thread."""
 
     def __init__(self, handler: Handler) -> None:
         self._handler = handler

@@ -14,9 +14,9 @@ from jmsish.message import Message
 from jmsish.modes import AcknowledgeMode
 from jmsish.sync.closing import Closeable
 from jmsish.sync.consumer import Listener, MessageConsumer, QueueBrowser
-from jmsish.sync.exclusive import SessionGuard
 from jmsish.sync.producer import MessageProducer
 from jmsish.sync.session import Session
+from jmsish.sync.session_guard import SessionGuard
 from jmsish.sync.signals import signal_safe
 
 if TYPE_CHECKING:

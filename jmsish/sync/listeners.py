@@ -95,7 +95,7 @@ class ListenerThread:
                 log.warning("a broker request failed during message delivery: %s", error)
 
     def _deliver(self) -> int:
-        """Call one listener. Return its message's number of consecutive failures, or 0 on success."""
+        """Pass one message to its listener. Return how often in a row that message has failed, or 0 on success."""
         driver, core = self._session._driver, self._session._core
         driver.refresh()
         if core.controller is not None and core.controller.accepted is None:

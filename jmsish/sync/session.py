@@ -20,9 +20,9 @@ from jmsish.message import BytesMessage, Message
 from jmsish.modes import AcknowledgeMode
 from jmsish.sync.closing import Closeable
 from jmsish.sync.consumer import MessageConsumer, QueueBrowser
-from jmsish.sync.exclusive import SessionGuard
 from jmsish.sync.listeners import ListenerThread
 from jmsish.sync.producer import MessageProducer
+from jmsish.sync.session_guard import SessionGuard
 from jmsish.sync.signals import signal_safe
 from jmsish.sync.streams import open_body
 

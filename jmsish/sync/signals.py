@@ -1,8 +1,8 @@
 """Make ``close`` and ``stop`` safe to call from a signal handler.
 
-A handler runs in the main thread, on top of the call it interrupted. That call may hold a lock or be the one that reads
-the socket, and cannot continue until the handler returns. In this case the work moves to another thread. The stack
-reveals the situation, so sends and receives need no bookkeeping.
+A signal handler runs in the main thread, and the call that it interrupted cannot continue until the handler returns. If
+that call holds one of our locks or is reading the socket, closing would deadlock, so the work moves to another thread.
+This case is detected by inspecting the call stack, so sends and receives need no bookkeeping.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ P = ParamSpec("P")
 _API = ("jmsish.sync.", "jmsish.otel.")
 
 #: Modules that take locks, and so cannot be re-entered.
-_NOT_REENTRANT = ("jmsish.drivers.", "jmsish.sync.consumer", "jmsish.sync.exclusive", __name__)
+_NOT_REENTRANT = ("jmsish.drivers.", "jmsish.sync.consumer", "jmsish.sync.session_guard", __name__)
 
 #: Under gevent and eventlet an idle program handles signals in the hub, which must never block.
 _GREEN_HUBS = ("gevent.hub", "eventlet.hubs.")

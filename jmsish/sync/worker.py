@@ -250,11 +250,11 @@ class Worker:
 
 
 class _Supervisor:
-    """Owns the connection and slots of a worker, from one start until it has stopped."""
+    """Owns the connection of a running worker, and a ``Slot`` for each unit of each listener's concurrency."""
 
     def __init__(self, settings: ConnectionSettings, listeners: list[tuple[ListenerSettings, Handler]]) -> None:
         self.connection = SharedConnection(settings)
-        self.ready = Event()  # the worker refers to this supervisor, so handlers can call stop()
+        self.ready = Event()  # set once the worker has stored this supervisor, which a handler's stop() needs
         self.stopping = Event()
         self.error: BaseException | None = None
         self.slots = [

@@ -14,15 +14,15 @@ import jmsish.drivers.client.threaded
 import jmsish.drivers.server.driver
 import jmsish.drivers.transports.pipe
 import jmsish.sync.consumer
-import jmsish.sync.exclusive
 import jmsish.sync.listeners
+import jmsish.sync.session_guard
 
 PATCHED_MODULES: tuple[ModuleType, ...] = (
     jmsish.drivers.client.threaded,
     jmsish.drivers.transports.pipe,
     jmsish.drivers.server.driver,
     jmsish.sync.consumer,
-    jmsish.sync.exclusive,
+    jmsish.sync.session_guard,
     jmsish.sync.listeners,
 )
 

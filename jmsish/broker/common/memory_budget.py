@@ -1,7 +1,7 @@
 """Bound the memory that messages occupy.
 
-Measuring the queues for every message would be slow. Each arrival is charged against ``headroom`` instead, and the
-queues are measured only when that runs out.
+Adding up the sizes of all queues for every message would be slow. Instead, each *measurement* of the queues grants a
+number of bytes, the *headroom*. Arriving messages use it up, and only then are the queues measured again.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from sys import maxsize
 from typing import Final
 
 MESSAGE_OVERHEAD: Final = 200
-"""Bytes charged per message besides its size. The real cost is 50 for a plain one, and 400 with an expiry or group."""
+"""Bytes charged per message besides its size. The real cost ranges from 50 to 400, with an expiry or a group."""
 DEFAULT_SHARE: Final = 3
 """By default messages get a third of the available memory. Receiving a message briefly needs twice its size."""
 _MEASUREMENTS: Final = 16
@@ -26,7 +26,10 @@ class MemoryBudget:
         default = available // DEFAULT_SHARE or maxsize
         self.limit = default if configured is None else configured or maxsize
         self.process_limit = max(self.limit, default)
-        """The limit that also covers the in-memory index of stored messages, which may outgrow a small ``limit``."""
+        """The limit on messages plus the in-memory index of a store.
+
+        It is at least the default limit, so that a small configured ``limit`` does not restrict the index.
+        """
         self.queued = 0
         """Bytes of messages that exist only in memory, at the last measurement."""
         self.held = 0

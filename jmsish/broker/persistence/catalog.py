@@ -100,6 +100,7 @@ class Catalog:
     # --- exchanges
 
     def _exchange_changed(self, exchange: Exchange, targets: Iterable[str] | None) -> None:
+        """Record a change to an exchange's bindings to ``targets``, or to the exchange itself if that is None."""
         if not _can_be_durable(exchange.name):
             return
         if targets == ():  # a repeated request changes nothing, but the first one may not be synced yet
@@ -116,7 +117,7 @@ class Catalog:
                 self._sequences.pop(exchange, None)
 
     def save_sequences(self) -> None:
-        """Save the counters of numbering exchanges, so that no number of a stored message is reused after a restart."""
+        """Save the counters of the exchanges that number their messages, so that a restart reuses no stored number."""
         for exchange, saved in self._sequences.items():
             if exchange.sequence != saved:
                 self._sequences[exchange] = exchange.sequence

@@ -48,6 +48,7 @@ class Body:
         self.data = data
         """None if the body is only on disk, and empty if it turned out to be damaged."""
         self.records = 0
+        """The number of records that refer to this body."""
 
 
 @dataclass(slots=True)
@@ -71,6 +72,7 @@ class Batch:
     changes: Changes
     body_ids: list[int]
     applied: Changes
+    """The part of ``changes`` that has already taken effect, and must be written again after a failure."""
     operations: list[Operation]
     waiters: list[tuple[Completion, bool]]
     loads: list[tuple[Body, bytes | None, Callable[[bytes], None]]]
@@ -85,7 +87,10 @@ class Journal:
         self.operation: Operation | None = None
         """The operation being assembled. While it is set, queues hold new messages back."""
         self.version = 0
-        """Counts administrative changes. A request that adds to it must not be answered before the next sync."""
+        """The number of administrative changes, such as declaring a queue.
+
+        A request that increases this number must not be answered before the next sync.
+        """
         self.message_count = 0
         self.last_body_id = 0
         self._memory = memory
@@ -107,7 +112,7 @@ class Journal:
     # --- called by the broker
 
     def changes(self) -> Changes:
-        """Return the set in which to record a change: the current operation's, if there is one."""
+        """Return where to record a change: in the operation being assembled, or else with the changes in effect."""
         if self.operation is not None:
             return self.operation.changes
         self._wake()
@@ -204,7 +209,10 @@ class Journal:
         return batch
 
     def complete(self, batch: Batch, error: str | None, bodies: Mapping[int, bytes] | None) -> None:
-        """Apply the result of a batch: why its write failed, if it did, and what was read (None if reading failed)."""
+        """Apply the result of a batch.
+
+        ``error`` is the reason why the write failed, or None. ``bodies`` is what was read, or None if reading failed.
+        """
         if error is None:
             for body_id, data in batch.changes.bodies.items():
                 self._add_to_cache(self._unwritten.pop(body_id), data)
@@ -216,7 +224,7 @@ class Journal:
                 _call(completion, None)
         else:
             self._write_failed(batch, error)
-        self.trim_cache()  # before the loads, so that scans see those bodies however small the budget is
+        self.trim_cache()  # first, so that the bodies loaded below stay cached however small the budget is
         if bodies is None:
             self._loads.extendleft((body, callback) for body, _, callback in reversed(batch.loads))
             return

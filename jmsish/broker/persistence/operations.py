@@ -19,7 +19,7 @@ MAX_UNSYNCED_BYTES: Final = 8 << 20
 
 
 class OperationWriter:
-    """Turns sends and commits into journal operations."""
+    """Turns sends and commits into journal operations. A *post* is one message with the node that it is sent to."""
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog

@@ -32,11 +32,11 @@ class _PendingDelivery:
     size: int
     consumed_on_send: bool
     waits: int = 0
-    """Outstanding store callbacks."""
+    """The number of loads and syncs that the message still waits for."""
 
 
 class StoredOutgoingLink(OutgoingLink):
-    """Keeps acquired messages in line until each is ready. Other links of the connection are not held up."""
+    """Sends messages in order, each once the store is ready for it. The connection's other links do not wait."""
 
     __slots__ = ("_pending", "_pending_size")
     queue: StoredQueue
@@ -101,14 +101,14 @@ class StoredOutgoingLink(OutgoingLink):
             self._await_sync(pending)
 
     def _advance(self, finished: _PendingDelivery) -> None:
-        """Count a store callback, and send the messages at the front that no longer wait for any."""
+        """Note that a load or sync has finished, and send the pending messages up to the first that still waits."""
         finished.waits -= 1
-        line = self._pending
-        while line and not line[0].waits:
-            if self.link.credit <= 0 or line[0].consumed_on_send != self._consumes_on_send:
+        queued = self._pending
+        while queued and not queued[0].waits:
+            if self.link.credit <= 0 or queued[0].consumed_on_send != self._consumes_on_send:
                 self._requeue_pending()  # the credit or the link's transaction changed during the wait
             else:
-                pending = line.popleft()
+                pending = queued.popleft()
                 self._pending_size -= pending.size
                 self._send(pending.entry)
             request_messages(self, drain=self.link.drain)

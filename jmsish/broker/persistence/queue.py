@@ -33,6 +33,7 @@ DELIVERED: Final = "delivered"
 READ_AHEAD_BYTES: Final = 2 << 20
 """Bytes of bodies loaded at a time for one consumer or scan."""
 _MAX_MARK_LEAD: Final = 1000
+"""How many positions the delivery mark may run ahead of the messages that were delivered."""
 _NO_HISTORY: Final = History()
 
 
@@ -42,7 +43,7 @@ def is_persistent(payload: bytes) -> bool:
 
 
 class StoredHistory(History):
-    """The state of a stored message, including where its record is."""
+    """The history of a stored message, plus its body and the key of its record."""
 
     __slots__ = ("body", "group_id", "position", "queue_id", "scheduled")
 
@@ -78,7 +79,7 @@ class StoredHistory(History):
 
 @dataclass(slots=True, eq=False)
 class _PendingSend:
-    """A message that has its record and its space in ``destination``, and is enqueued once its operation is synced."""
+    """A message that is enqueued once its operation is synced. It already counts toward ``destination``'s limits."""
 
     arrival: Arrival
     operation: Operation
@@ -86,7 +87,10 @@ class _PendingSend:
 
 
 class StoredQueue(Queue):
-    """Any queue of a broker with a store. A non-durable one stores nothing, but can take part in an operation."""
+    """The class of every queue in a broker that has a store.
+
+    A non-durable queue stores nothing, but it still holds back the messages of an operation until that is synced.
+    """
 
     __slots__ = (
         "_loading", "_mark_generation", "_pending_sends", "_reserved_count", "_reserved_size", "_stored_count",
@@ -105,7 +109,10 @@ class StoredQueue(Queue):
         """``last_position`` when the current redirect began."""
         self.delivery_mark = 0
         """Messages up to this position may have been delivered, and are flagged as redelivered after a crash."""
-        self._synced_mark = self._mark_generation = 0
+        self._synced_mark = 0
+        """The delivery mark that is known to be on disk."""
+        self._mark_generation = 0
+        """Increases whenever ``_synced_mark`` is lowered, so that a sync requested earlier cannot raise it again."""
         self._stored_count = self._stored_size = 0
         self._reserved_count = self._reserved_size = 0
         self._pending_sends: dict[_PendingSend, None] = {}
@@ -130,7 +137,7 @@ class StoredQueue(Queue):
     # --- records
 
     def _store(self, arrival: Arrival, *, scheduled: bool) -> Arrival:
-        """Give a persistent message a record at the tail of this queue, unless it has a suitable one."""
+        """Give a persistent message a record at the tail of this queue, unless it has one here in the same state."""
         history = arrival.history
         if isinstance(history, StoredHistory):
             if history.queue_id == self.id and history.scheduled == scheduled:
@@ -234,7 +241,7 @@ class StoredQueue(Queue):
         operation.completions.append(partial(self._publish, send))
 
     def _place(self, send: _PendingSend) -> None:
-        """Give a pending send its record and its space, in this queue or the one that it is redirected to."""
+        """Write a pending send's record and reserve its space, in this queue or the target of its redirect."""
         scheduled = bool(send.arrival.due)
         destination = self if scheduled or self.peer is None else self.peer
         assert isinstance(destination, StoredQueue)
@@ -383,7 +390,7 @@ class StoredQueue(Queue):
             self._synced_mark = mark
 
     def reset_mark_if_idle(self) -> None:
-        """Clear the mark once nothing is out for delivery. The records then have exact delivery counts."""
+        """Clear the mark if there are no consumers or acquired messages. The stored delivery counts are then exact."""
         if self.delivery_mark and (self.deleted or not (self.consumers or self.acquired)):
             self.delivery_mark = self._synced_mark = 0
             self._mark_generation += 1

@@ -1,7 +1,8 @@
 """Rebuild a broker from its store at start-up, on top of what the configuration declares.
 
-The configuration decides the settings of the queues and exchanges that it names. Of its bindings, only the changes
-since the last start are applied, so that a restart does not undo half of a rebind made at run time.
+The configuration decides the settings of the queues and exchanges that it names. For bindings, the store decides,
+except for those that were edited in the configuration since the last start. Otherwise, a configured binding that was
+replaced at run time would come back after a restart, next to its replacement.
 """
 
 from __future__ import annotations
@@ -143,16 +144,16 @@ class Recovery:
         }
         for queue_id, records in groupby(self._messages, attrgetter("queue")):
             if queue_id in queues:
-                self._fill(queues.pop(queue_id), records)
+                self._restore_records(queues.pop(queue_id), records)
                 continue
             for record in records:  # the queue was deleted while these were being written
                 self._body(record)
                 self._journal.changes().messages[record[:3]] = None
         for queue in queues.values():
-            self._fill(queue, ())
+            self._restore_records(queue, ())
         self._journal.last_body_id = max(self._bodies, default=0)
 
-    def _fill(self, queue: StoredQueue, records: Iterable[MessageRecord]) -> None:
+    def _restore_records(self, queue: StoredQueue, records: Iterable[MessageRecord]) -> None:
         mark = self._definitions.get((DELIVERED, queue.name), 0)
         redirect = self._definitions.get((QUEUE, queue.name), {}).get("redirect")
         drops_head = queue.drops_head

@@ -1,6 +1,7 @@
 """Build a dead letter: the original message, annotated with where, why, when and how often it failed.
 
-The bare message is unchanged except that its expiry time is removed, since that would hide it from consumers.
+The bare message (properties and body) is unchanged, except that its expiry time is removed. Otherwise, consumers would
+discard the dead letter as expired.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Consumers of a queue, and the dispatch loop that delivers messages to them.
 
 Competing consumers are served round-robin, highest priority first. A consumer without credit or output space leaves
-the rotation until it calls :func:`request_messages`. One that found no eligible message is idle until a message
-arrives. Browsers get copies and acquire nothing.
+this *rotation* until it calls :func:`request_messages`. A consumer that found no eligible message is *idle* until a
+message arrives. Browsers get copies and acquire nothing. An *exclusive* queue serves only one consumer at a time.
 
 Evaluating selectors is limited by a *scan budget* per broker step (one round of input and dispatch). A scan that
 exceeds the budget continues in the next step.
@@ -51,6 +51,7 @@ class Consumer:
         self.weight = 1
         """The relative cost of evaluating the consumer's selector, at least 1."""
         self.search = None if selects is None or copies else Search(self, queue, selects)
+        """How far the consumer has scanned the queue. None for a browser, or without a message filter."""
         self.searching = False
         """Whether a scan of the queue is unfinished, because the budget ran out or a stored body is loading."""
         self.in_rotation = False
@@ -98,10 +99,10 @@ _MIN_COMPACT_SIZE = 16
 class Rotation:
     """The order in which consumers are served. Each waiting consumer is in ``ranks``, ``idle`` or ``standby``."""
 
-    __slots__ = ("_compact_at", "_lines", "chosen", "idle", "ranks", "standby", "stale")
+    __slots__ = ("_by_priority", "_compact_at", "chosen", "idle", "ranks", "standby", "stale")
 
     def __init__(self) -> None:
-        self._lines: dict[int, deque[Consumer]] = {}
+        self._by_priority: dict[int, deque[Consumer]] = {}
         self.ranks: list[tuple[int, deque[Consumer]]] = []
         """For each consumer priority, highest first, the consumers in round-robin order."""
         self._compact_at = _MIN_COMPACT_SIZE
@@ -119,20 +120,20 @@ class Rotation:
         """The set of eligible consumers has changed, so the rotation must be rebuilt."""
 
     def add(self, consumer: Consumer) -> None:
-        line = self._lines.get(consumer.priority)
-        if line is None:
+        ready = self._by_priority.get(consumer.priority)
+        if ready is None:
             if len(self.ranks) >= self._compact_at:
                 self.ranks = [item for item in self.ranks if item[1]]
-                self._lines = dict(self.ranks)
+                self._by_priority = dict(self.ranks)
                 self._compact_at = 2 * len(self.ranks) + _MIN_COMPACT_SIZE
-            line = self._lines[consumer.priority] = deque()
-            insort(self.ranks, (consumer.priority, line), key=lambda item: -item[0])
-        line.append(consumer)
+            ready = self._by_priority[consumer.priority] = deque()
+            insort(self.ranks, (consumer.priority, ready), key=lambda item: -item[0])
+        ready.append(consumer)
 
     def remove(self, consumer: Consumer) -> None:
-        for line in (self.idle, self.standby, *(ready for _, ready in self.ranks)):
-            if consumer in line:
-                line.remove(consumer)
+        for consumers in (self.idle, self.standby, *(ready for _, ready in self.ranks)):
+            if consumer in consumers:
+                consumers.remove(consumer)
 
     def activate_idle(self) -> None:
         """Return idle consumers to the rotation."""
@@ -270,6 +271,7 @@ def _choose_exclusive(queue: Queue, rotation: Rotation) -> None:
         candidates = [consumer for consumer in queue.consumers.values() if not consumer.is_browser]
         chosen = max(candidates, key=lambda item: item.priority, default=None)
         if chosen is not previous and queue.acquired and queue.handover_from is None:
+            # Without a previous consumer, any session may hold messages. The rotation equals no session.
             queue.handover_from = rotation if previous is None else previous.session
     elif queue.handover_from is not None:
         queue.handover_from = None

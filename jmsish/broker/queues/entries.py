@@ -34,7 +34,9 @@ GROUPED: Final = 3
 # Entry states, after AMQP 3.3. An entry starts as ACQUIRED.
 ACQUIRED: Final = 1
 RETURNED: Final = 2
+"""The message is back in the queue: available, or waiting for a redelivery delay to end."""
 ARCHIVED: Final = 3
+"""The message has been removed from the queue."""
 DEAD: Final = 4
 """The entry waits for dead-lettering or for the store. It still counts as acquired, but no consumer can settle it."""
 
@@ -53,9 +55,12 @@ class History:
 
     def __init__(self, count: int = 0, expires: float = 0.0) -> None:
         self.count = count
+        """The delivery count that the message's header reports."""
         self.attempts = 0
+        """The failed deliveries that count toward ``max_delivery_attempts``."""
         self.expires = expires
         self.due = 0.0
+        """The end of the redelivery delay. Like ``expires``, it is in seconds since the epoch, or 0 for none."""
         self.barred: set[int] | None = None
         self.group: Group | None = None
         self.closes_group = False
@@ -107,6 +112,7 @@ class Block:
         self.slots: list[bytes | Entry | None] = []
         self.flags = bytearray()
         self.live = 0
+        """The number of slots that still hold a message."""
         self.listed = [False] * 4
         """For each slot flag, whether this block is listed in ``level.blocks_with[flag]``."""
 
@@ -150,7 +156,7 @@ class BlockNumbers:
 
 
 class Level:
-    """The slots of one priority, in arrival order."""
+    """The slots of one priority, in arrival order. ``free``, ``barred`` and ``grouped`` count the slots by flag."""
 
     __slots__ = ("barred", "blocks", "blocks_with", "free", "grouped", "priority", "tail")
 
@@ -366,6 +372,7 @@ class Arrival:
         self.priority = priority
         self.history = history
         self.due = due
+        """When a delayed message becomes available, in seconds since the epoch, or 0 without a delay."""
         self.group = group
         """The group name, and whether this message closes the group."""
 

@@ -1,7 +1,9 @@
 """Extract what a queue needs from an incoming message: priority, expiry, delay, delivery count and group.
 
-Only the header, the annotations and three properties are decoded; the bytes are kept unchanged. Messages from one
-producer tend to start identically, so results are cached by prefix.
+Only the header, the annotations and single properties are decoded; the bytes are kept unchanged. The header and
+annotations are the message's *prefix*. One producer tends to repeat the same prefix, so results are cached by it.
+
+Separate functions read the address and subject for routing, and detect a truncated message.
 """
 
 from __future__ import annotations
@@ -57,12 +59,14 @@ def _bare_offset(payload: bytes) -> int:
 class MessageParser:
     """Parses the messages of one link, reusing an earlier result if only the message id and timestamps differ."""
 
-    __slots__ = ("_pattern", "_now", "_saved")
+    __slots__ = ("_now", "_pattern", "_pattern_budget")
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._pattern: PrefixPattern | None = None
-        self._saved = PATTERN_COST
+        """The bytes that an earlier message had around its id and timestamps, and its priority."""
+        self._pattern_budget = PATTERN_COST
+        """Each message adds 1 and building a pattern costs ``PATTERN_COST``, which limits how often one is built."""
 
     def read(self, payload: bytes) -> int | Arrival:
         """Return a message's delivery options as an ``Arrival``, or just its priority if it has no other option."""
@@ -70,13 +74,13 @@ class MessageParser:
         if pattern is not None:
             head, _, id_end, middle, times_end, tail, _, _, priority = pattern
             if payload.startswith(head) and payload.startswith(middle, id_end) and payload.startswith(tail, times_end):
-                if self._saved < MAX_BUDGET:
-                    self._saved += 1
+                if self._pattern_budget < MAX_BUDGET:
+                    self._pattern_budget += 1
                 return priority  # type: ignore[no-any-return]
         arrival = read(payload, self._now())
-        self._saved += 1
-        if self._saved > PATTERN_COST and isinstance(arrival, int):
-            self._saved -= PATTERN_COST
+        self._pattern_budget += 1
+        if self._pattern_budget > PATTERN_COST and isinstance(arrival, int):
+            self._pattern_budget -= PATTERN_COST
             self._pattern = build_pattern(payload, bare_offset(payload), arrival) or pattern
         return arrival
 

@@ -108,7 +108,9 @@ class Queue:
         """
         self.waiting_consumers = 0
         """How many consumers and browsers wait for messages."""
-        self.dirty = self.deleted = False
+        self.deleted = False
+        self.dirty = False
+        """Whether the queue has been woken and still awaits its dispatch."""
         self.has_new_messages = False
         """A message has become available, so idle consumers should look again."""
         self.handover_from: object = None
@@ -143,7 +145,7 @@ class Queue:
 
     @property
     def destination(self) -> Queue:
-        """The queue that stores messages sent to this one: itself, or its peer during a redirect."""
+        """The queue that receives the messages sent to this one: itself, or ``peer`` during a redirect."""
         return self if self.peer is None else self.peer
 
     def redirect_to(self, peer: Queue | None) -> None:
@@ -257,7 +259,8 @@ class Queue:
     def _drop_one(self) -> bool:
         """Drop the oldest message of the lowest priority.
 
-        If all others are delayed, drop the one that is due first instead of the message that has just arrived.
+        If at most one message is available, drop the delayed message that is due first instead. Otherwise, a queue
+        full of delayed messages would drop every new arrival.
         """
         if self.schedule is not None and self.available <= 1 and self.schedule.drop_first():
             return True
@@ -368,7 +371,7 @@ class Queue:
         return None
 
     def take_at(self, level: Level, block: Block, index: int, consumer: Consumer | None = None) -> Entry:
-        """Acquire the available message in a slot, for a consumer or else for removal."""
+        """Acquire the available message in a slot. Without a consumer, it is acquired in order to remove it."""
         self.acquired += 1
         self._close(level, block, index)
         entry = level.entry_at(block, index)

@@ -1,9 +1,9 @@
 """Queue redirect: two queues are paired, and messages sent to either go to the other (see QPID-4650).
 
 The queues do the redirecting, so it applies equally to links, bindings, commits and dead letters. Pairing records the
-tail of each queue as its *mark*. Every message behind the mark was sent to the other queue, the *peer*. When the
-redirect ends, those messages move behind the peer's older ones, which restores each queue's arrival order. Starting and
-ending are each atomic.
+tail of each queue as its *mark*. Every message that a queue gains after its mark was addressed to the other queue, its
+*peer*. When the redirect ends, those messages move to the tail of the peer, which restores each queue's arrival order.
+Starting and ending are each atomic.
 
 Messages that are acquired or waiting for redelivery when the redirect ends stay where they are.
 """

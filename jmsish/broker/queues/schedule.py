@@ -40,7 +40,7 @@ class DeliverySchedule:
     def delay(self, due: float, item: Entry | Arrival, history: History | None) -> None:
         """Hide a message until ``due``."""
         if history is not None and history.expires:
-            due = min(due, history.expires)  # a message that expires first surfaces then and is removed
+            due = min(due, history.expires)  # if it expires during the delay, remove it at that time
         heappush(self._delayed, (due, next(_SEQUENCE), item))
         self._set_timer(due)
 
@@ -67,7 +67,7 @@ class DeliverySchedule:
         self.queue.host.start_job(_DueJob(self, now))
 
     def process_next(self, now: float) -> int:
-        """Process one due event. Return its cost against the job's budget, or 0 if nothing is due."""
+        """Process one due event. Return its cost, where a simple event counts as 1, or 0 if nothing is due."""
         queue, delayed, expiries = self.queue, self._delayed, self._expiries
         if delayed and delayed[0][0] <= now:
             item = heappop(delayed)[2]

@@ -140,6 +140,7 @@ class Settlement:
             queue.requeue(entry)
 
     def _fail(self, queue: Queue, entry: Entry, *, attempt: bool) -> None:
+        """Count a failed delivery. With ``attempt``, it also counts toward ``max_delivery_attempts``."""
         history = entry.ensure_history()
         history.count += 1
         queue.redelivered += 1

@@ -6,7 +6,9 @@ The engine validates each incoming frame first and decides what may be sent. Two
   that whatever Proton writes next belongs to that operation.
 - A pointer is removed from these tables before the call that frees it. Settling a delivery frees it.
 
-Integer keys in patches are field positions from Part 2, 2.7. See docs/explanation/engines.md for the division of work.
+Where Proton cannot hold a value *exactly*, its frame is *patched*: the field is replaced by its *native* encoding, from
+jmsish's own codec. Integer keys are the positions of such fields in a performative (AMQP 2.7). See
+docs/explanation/engines.md for the division of work.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ class _Session:
     incoming: dict[int, Pointer] = field(default_factory=dict)
     outgoing: dict[int, Pointer] = field(default_factory=dict)
     detached: list[_Link] = field(default_factory=list)  # Kept until their deliveries are settled.
-    sweep_at: int = 1
+    sweep_at: int = 1  # The length of `detached` at which it is next searched for links to free.
     # Proton insists on consecutive incoming delivery-ids. After a gap, its ids differ from those on the wire.
     next_incoming_id: int | None = None
     renumbered: bool = False
@@ -186,8 +188,9 @@ class ProtonBackend(Backend):
     def _begin(self, pn_session: _Session) -> None:
         """Open a session in Proton, once, and keep its begin frame.
 
-        Proton rejects transfers before its own open and begin, so a pipelined transfer forces both early. The owner has
-        not chosen the fields of the open at that point, so that frame is dropped and later encoded natively.
+        Proton rejects a transfer that arrives before it has written its own open and begin. If the peer sends one that
+        early, both are written at once. The fields of our open are not known yet, so Proton's open frame is dropped,
+        and `write_open` later sends the native encoding.
         """
         if pn_session.begin_frame:
             return
@@ -384,7 +387,7 @@ class ProtonBackend(Backend):
     def _write_patched_transfer(
         self, pn_session: _Session, pn_link: _Link, delivery: Delivery, payload: bytes, more: bool
     ) -> int:
-        """Write one transfer immediately, with a performative no longer than the one that the engine measured."""
+        """Write one transfer immediately, patched so that it is no longer than the engine allowed for."""
         self.flush()
         changes = {
             3: encode_uint(delivery.message_format),
@@ -439,7 +442,7 @@ class ProtonBackend(Backend):
                 pn_session.incoming[delivery.id] = pointer
 
     def _claim_ids(self, deliveries: list[Delivery]) -> bool:
-        """Advance the expected delivery-ids if Proton can parse all these transfers unchanged."""
+        """Return whether all these deliveries have the ids that Proton expects next. If so, advance those ids."""
         link = None
         for index, delivery in enumerate(deliveries):
             if delivery.link is not link:
@@ -492,7 +495,10 @@ class ProtonBackend(Backend):
         return payload
 
     def on_discarded(self, link: Link, delivery_id: int | None) -> None:
-        """Show Proton an empty delivery instead, which avoids a gap and the slower renumbering."""
+        """Give Proton an empty delivery in place of one that the engine discarded.
+
+        A gap in the delivery-ids would force every later transfer to be renumbered, which is slower.
+        """
         if delivery_id is None or delivery_id != self._sessions[link.session].next_incoming_id:
             return
         placeholder = Delivery(link, delivery_id, b"", b"", True, True)

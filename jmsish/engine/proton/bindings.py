@@ -1,9 +1,9 @@
 """Proton's C functions, called without releasing the GIL. ``link_send`` is ``pn_link_send``, and so on.
 
-Proton's own cffi binding releases the GIL around every call. Beside a busy thread, each call then waits for a thread
-switch, and throughput collapses. None of these functions blocks, so they are called through ``ctypes.PYFUNCTYPE``,
-which keeps the GIL. Addresses and signatures come from the cffi module, because the Windows build exports no symbols.
-That module is not a public interface, which is why only one Proton release series is accepted.
+Proton's own cffi binding releases the GIL around every call. If another thread is busy, each call then waits for a
+thread switch, and throughput collapses. None of these functions blocks, so they are called through
+``ctypes.PYFUNCTYPE``, which keeps the GIL. Addresses and signatures come from the cffi module, because the Windows
+build exports no symbols. That module is not a public interface, so only one Proton release series is accepted.
 """
 
 from __future__ import annotations

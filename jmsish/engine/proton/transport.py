@@ -38,7 +38,7 @@ class ProtonTransport:
         self._finalizer()
 
     def push(self, data: bytes) -> None:
-        """Have Proton parse ``data``, as far as its input is open."""
+        """Have Proton parse ``data``. If Proton stops accepting input, the rest is dropped without an error."""
         size = len(data)
         pos = accepted = pn.transport_push(self.pointer, data, size)
         while accepted > 0 and pos < size:

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from jmsish.aio.exclusive import LISTENER_CALL
-from jmsish.aio.exclusive import SessionGuard as AioSessionGuard
+from jmsish.aio.session_guard import LISTENER_CALL
+from jmsish.aio.session_guard import SessionGuard as AioSessionGuard
 from jmsish.errors import ConcurrencyError
-from jmsish.sync.exclusive import SessionGuard
+from jmsish.sync.session_guard import SessionGuard
 
 
 class InterruptedLock:

@@ -15,8 +15,9 @@ LISTENER_CALL: Final[ContextVar[object]] = ContextVar("jmsish_listener_call", de
 class SessionGuard:
     """A re-entrant lock that raises ConcurrencyError instead of blocking.
 
-    While a listener runs, tasks that it creates may enter as delegates, one at a time. This lets it use ``gather``,
-    task groups and ``wait_for``, which creates a task before Python 3.12.
+    The task that holds the guard is its *owner*. While the owner runs a listener, the tasks that the listener creates
+    may enter as *delegates*, one at a time. A listener can therefore use ``gather``, task groups and ``wait_for``,
+    which creates a task before Python 3.12.
     """
 
     __slots__ = ("_depth", "_delegate", "_delegate_depth", "_owner", "_waiters", "is_polling", "listener_call")
@@ -30,7 +31,10 @@ class SessionGuard:
         """Identifies the running listener call, or is None."""
         self._waiters: list[asyncio.Future[None]] = []
         self.is_polling = False
-        """The listener task is only checking for a message, so other tasks wait for the result before failing."""
+        """Whether the listener task holds the guard only to check for a message.
+
+        Meanwhile, another task waits instead of raising. It raises only if a listener is then called.
+        """
 
     def __enter__(self) -> None:
         caller = asyncio.current_task()

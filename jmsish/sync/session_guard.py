@@ -15,8 +15,8 @@ _RECHECK_SECONDS = 0.01
 class SessionGuard:
     """A re-entrant lock that raises ConcurrencyError instead of blocking.
 
-    A KeyboardInterrupt can arrive between any two steps. The RLock knows its owner, so an interrupted entry can always
-    be undone, and a later close does not wait for ever.
+    A KeyboardInterrupt can arrive between acquiring the lock and recording the owner. An RLock knows which thread holds
+    it, so such an interrupted entry can always be undone, and a later close does not wait for ever.
     """
 
     __slots__ = ("_depth", "_lock", "_owner", "_pid", "is_polling")
@@ -27,7 +27,10 @@ class SessionGuard:
         self._depth = 0
         self._pid = getpid()
         self.is_polling = False
-        """The listener thread is only checking for a message, so other threads wait for the result before failing."""
+        """Whether the listener thread holds the guard only to check for a message.
+
+        Meanwhile, another thread waits instead of raising. It raises only if a listener is then called.
+        """
 
     def __enter__(self) -> None:
         caller = threading.get_ident()
@@ -45,7 +48,7 @@ class SessionGuard:
             raise
 
     def _acquire_after_poll(self) -> bool:
-        """Acquire the lock if its holder is only polling. Also wait while no owner is recorded, which is brief."""
+        """Wait for the lock while its holder is only checking for a message, or has yet to be recorded as the owner."""
         while (self.is_polling or not self._owner) and self._pid == getpid():
             if self._lock.acquire(timeout=_RECHECK_SECONDS):
                 return True
