@@ -49,6 +49,14 @@ class Connection(BaseConnection, Closeable):
         if self._core.remote is None:
             raise IllegalStateError("the connection is not open yet: call start() or create_session() first")
 
+    def _check_loop(self) -> None:
+        """Explain a close that the application may not expect: ``asyncio.run`` closes connections when it returns."""
+        if self._core.closed and self._driver.loop.is_closed():
+            raise IllegalStateError(
+                "the connection is closed, and the event loop that opened it has ended: "
+                "open a new connection in the running loop"
+            ) from self._core.failure
+
     async def create_session(
         self, transacted: bool = False, acknowledge_mode: AcknowledgeMode = AcknowledgeMode.AUTO
     ) -> Session:
@@ -66,6 +74,7 @@ class Connection(BaseConnection, Closeable):
             IllegalStateError: The connection is closed.
         """
         mode = to_session_mode(transacted, acknowledge_mode)
+        self._check_loop()
         session = self._session_class(self, await self._driver.run(self._core.create_session(mode), cancellable=True))
         self._sessions.add(session)
         return session
@@ -76,6 +85,7 @@ class Connection(BaseConnection, Closeable):
         Raises:
             IllegalStateError: The connection is closed.
         """
+        self._check_loop()
         await self._driver.run(self._core.prepare_start())
         self._driver.call(self._core.start)
         self._driver.flush()
@@ -86,6 +96,7 @@ class Connection(BaseConnection, Closeable):
         Raises:
             IllegalStateError: The connection is closed, or the caller is one of its message listeners.
         """
+        self._check_loop()
         for session in list(self._sessions):
             if session._listeners is not None:
                 session._listeners.check_not_current("stop a connection")

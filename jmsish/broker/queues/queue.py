@@ -294,9 +294,8 @@ class Queue:
         if settings.overflow != "reject":
             return None
         if settings.max_messages and self.depth + messages > settings.max_messages:
-            detail = (
-                f"it has {self.depth} messages, and {messages} more would exceed max_messages={settings.max_messages}"
-            )
+            held = "1 message" if self.depth == 1 else f"{self.depth} messages"
+            detail = f"it has {held}, and {messages} more would exceed max_messages={settings.max_messages}"
         elif settings.max_octets and self.size + size > settings.max_octets:
             detail = f"it has {self.size} bytes, and {size} more would exceed max_bytes={settings.max_octets}"
         else:

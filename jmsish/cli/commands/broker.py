@@ -125,6 +125,16 @@ def add_tls_arguments(parser: OneLineParser) -> None:
 
 
 def tls_settings(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the TLS flags as arguments for ``EmbeddedBroker.listen``."""
+    for flag, value in (
+        ("--key", arguments.key),
+        ("--client-ca", arguments.client_ca),
+        ("--require-client-cert", arguments.require_client_cert),
+    ):
+        if value and arguments.cert is None:
+            raise UsageError(f"{flag} requires --cert FILE, the server's certificate")
+    if arguments.require_client_cert and not arguments.client_ca:
+        raise UsageError("--require-client-cert requires --client-ca FILE, which verifies client certificates")
     return {
         "certificate": arguments.cert,
         "key": arguments.key,

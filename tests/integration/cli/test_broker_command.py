@@ -152,6 +152,22 @@ def test_invalid_config_is_one_line_error(start: Start, tmp_path: Path, text: st
     assert error.startswith("jmsish: ") and error.count("\n") == 1 and words in error
 
 
+@pytest.mark.parametrize(
+    ("flags", "words"),
+    [
+        ("--key server.key", "--key requires --cert"),
+        ("--client-ca ca.pem", "--client-ca requires --cert"),
+        ("--require-client-cert", "--require-client-cert requires --cert"),
+        ("--cert server.pem --require-client-cert", "--require-client-cert requires --client-ca"),
+    ],
+)
+def test_incomplete_tls_flags_name_the_missing_flag(start: Start, flags: str, words: str) -> None:
+    process = start("broker", "--port", "0", *flags.split())
+    output, error = process.communicate(timeout=30)
+    assert (process.returncode, output) == (2, "")
+    assert error.count("\n") == 1 and words in error
+
+
 def test_port_in_use_is_one_line_error(start: Start) -> None:
     port = read_line(start("broker", "--port", "0")).rpartition(":")[2].strip()
     process = start("broker", "--port", port)

@@ -1,10 +1,13 @@
 """Programs that end without close(), or call it from a signal handler."""
 
+import asyncio
+import gc
 from importlib.util import find_spec
 
 import pytest
 
 import jmsish
+import jmsish.aio
 from tests.support.programs import run_program
 
 IMPORTS = """
@@ -104,6 +107,21 @@ def test_exit_warns_when_the_broker_is_silent(api):
     log = run_program(IMPORTS, program).stderr
     assert log.count("could not be flushed") == 1 and "Traceback" not in log
     assert "up to 1 unconfirmed" in log
+
+
+@pytest.mark.parametrize("method", ["create_session", "start", "stop"])
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
+def test_connection_from_an_ended_loop_names_the_loop(method):
+    async def connect(url):
+        return await jmsish.aio.connect(url)
+
+    with jmsish.EmbeddedBroker() as broker:
+        connection = asyncio.run(connect(broker.url))
+        with pytest.raises(jmsish.IllegalStateError, match="event loop that opened it has ended"):
+            asyncio.run(getattr(connection, method)())
+        asyncio.run(connection.close())
+    del connection
+    gc.collect()
 
 
 def test_exit_with_an_embedded_broker_is_quiet():

@@ -27,6 +27,12 @@ def test_reject(world: World) -> None:
     assert world.bodies() == ["m2", "m3"]
 
 
+def test_rejection_counts_one_message_in_the_singular(world: World) -> None:
+    world.broker.declare_queue("q", max_messages=1)
+    _, (outcome,) = world.connect().sender().send("m1", "m2")
+    assert "it has 1 message, and 1 more" in outcome.error.description
+
+
 def test_reject_by_bytes(world: World) -> None:
     world.broker.declare_queue("q", max_octets=2 * len(message("m1")))
     outcomes = world.connect().sender().send("m1", "m2", "m3")
