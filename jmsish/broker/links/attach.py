@@ -31,8 +31,8 @@ from jmsish.broker.nodes.dynamic import NodeOptions
 from jmsish.broker.nodes.filters import Filters, SubscriptionBinding
 from jmsish.broker.nodes.registry import KINDS, QUEUE, Topic, kind_of
 from jmsish.broker.nodes.subscriptions import Subscription, SubscriptionSpec
-from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.selection import MessageFilter
 from jmsish.codec.conditions import (
     INVALID_FIELD,
     NOT_ALLOWED,

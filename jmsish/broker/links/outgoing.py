@@ -12,9 +12,9 @@ from jmsish.broker.common.selectors import selector_cost
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Enlistment, Transaction
 from jmsish.broker.queues.dispatch import Consumer, add_consumer, remove_consumer, request_messages
 from jmsish.broker.queues.entries import ACQUIRED, Entry, History
-from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.selection import MessageFilter
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.codec.states import (
     RELEASED,

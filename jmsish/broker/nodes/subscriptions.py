@@ -25,8 +25,8 @@ from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.nodes.filters import DEFAULT_KEYS, SubscriptionBinding
-from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import Queue, QueueHost
+from jmsish.broker.queues.selection import MessageFilter
 from jmsish.codec.conditions import PRECONDITION_FAILED, RESOURCE_LOCKED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message.selectors import predicate
 from jmsish.codec.states import AmqpError

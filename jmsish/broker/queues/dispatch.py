@@ -14,9 +14,17 @@ from bisect import insort
 from collections import deque
 
 from jmsish.broker.queues.entries import FRONT, Entry, Position
-from jmsish.broker.queues.groups import MessageFilter
 from jmsish.broker.queues.queue import EMPTY, Queue
-from jmsish.broker.queues.selection import SCAN_BUDGET, Search, cost_of, first_after, has_message_for, matches, take_for
+from jmsish.broker.queues.selection import (
+    SCAN_BUDGET,
+    MessageFilter,
+    Search,
+    cost_of,
+    first_after,
+    has_message_for,
+    matches,
+    take_for,
+)
 
 
 class Consumer:

@@ -299,7 +299,3 @@ class Groups:
             heappop(heap)
         if heap is not None and not heap:
             del self._heads[session]
-
-
-MessageFilter = Callable[[bytes, int], bool]
-"""A consumer's filter, called with the encoded message and its delivery count."""

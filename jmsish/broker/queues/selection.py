@@ -6,15 +6,19 @@ A consumer without a selector never scans messages meant for others. One with a 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING
 
 from jmsish.broker.queues.entries import BARRED, FREE, Block, Entry, History, Level, Position
-from jmsish.broker.queues.groups import Group, Location, MessageFilter, compact
+from jmsish.broker.queues.groups import Group, Location, compact
 
 if TYPE_CHECKING:
     from jmsish.broker.queues.dispatch import Consumer
     from jmsish.broker.queues.queue import Queue
+
+MessageFilter = Callable[[bytes, int], bool]
+"""A consumer's filter, called with the encoded message and its delivery count."""
 
 SCAN_BUDGET = 1000
 """How many selector evaluations (a few milliseconds' worth) run before the broker turns to other work.
