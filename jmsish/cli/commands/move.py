@@ -25,6 +25,7 @@ from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
 
 ORIGINAL_QUEUE = "x-opt-dead-letter-from"
+DUPLICATE_ID = "_AMQ_DUPL_ID"
 ACK_TYPE_RELEASED = 3
 DEFAULT_TIMEOUT = 30.0
 
@@ -43,7 +44,7 @@ such as RabbitMQ. The source's credentials and options are never used for --to-u
 
 The move ends when the queue is empty or a moved message comes back. If a message is malformed or the target refuses
 it, the move stops with status 1 and leaves it on the queue. Headers, properties and body are kept; the message ID,
-timestamp and delivery count are reset.
+timestamp and delivery count are reset, and Artemis's duplicate detection ID is removed.
 """
 
 
@@ -126,12 +127,19 @@ def open_source(
     return consumer
 
 
-def check_readable(message: jmsish.Message, source: jmsish.Queue) -> None:
+def copy_for_target(message: jmsish.Message, source: jmsish.Queue) -> jmsish.Message:
+    """Return the copy to send, which leaves the original free to be released. Raise if the message is malformed."""
     if not message.delivery_count:  # see MessageConsumer.include_unreadable
         raise CommandError(
             f"the next message on {source} is malformed: remove it with "
             "`jmsish receive URL FROM -n 1 --include-unreadable --file FILE`"
         )
+    outgoing = copy.copy(message)
+    if DUPLICATE_ID in outgoing.properties:
+        # Artemis accepts and discards a message whose ID the target has seen, such as a returning dead letter.
+        outgoing._locked_properties = False  # `clear_properties` would lose the values that JMS has no type for.
+        del outgoing.properties[DUPLICATE_ID]
+    return outgoing
 
 
 def move_between_brokers(
@@ -162,9 +170,7 @@ def forward(
             release(consumer, message)
             raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
         try:
-            check_readable(message, source)
-            # An asynchronous send locks its message. Send a copy, so that the original can be released on a timeout.
-            outgoing = copy.copy(message)
+            outgoing = copy_for_target(message, source)
             send_confirmed(producer, outgoing, timeout, **send_options(message))
         except (jmsish.JMSError, CommandError) as error:
             release(consumer, message)
@@ -239,6 +245,7 @@ class TransactedMove:
             if message is None:
                 return batch, False
             try:
+                message = copy_for_target(message, self._source)
                 target = self._target_of(message)
             except CommandError as error:
                 target, self._error = None, error
@@ -253,8 +260,7 @@ class TransactedMove:
         return batch, True
 
     def _target_of(self, message: jmsish.Message) -> jmsish.Destination | None:
-        """Return the message's target, or None if it has come back. Raise `CommandError` if it cannot be moved."""
-        check_readable(message, self._source)
+        """Return the message's target, or None if it has come back. Raise `CommandError` if it has none."""
         if message.jms_message_id in self._sent_ids:
             return None
         return self._target or self._original_queue(message)

@@ -5,7 +5,7 @@ import pytest
 from jmsish.cli.main import main
 from tests.interop.brokers import CAPACITY
 from tests.interop.loss.pipeline import Pipeline
-from tests.interop.support import REAL_BROKERS, drain_queue, on_brokers
+from tests.interop.support import REAL_BROKERS, TIMEOUT, drain_queue, on_brokers
 
 real_brokers = on_brokers(*REAL_BROKERS)
 
@@ -30,6 +30,18 @@ def test_move_to_url_keeps_refused_messages(server, target):
     assert main(["move", server.url, pipeline.source.name, pipeline.target.name, "--to-url", server.url]) == 1
     audit = pipeline.audit()
     assert audit.queued and not audit.duplicates
+
+
+@on_brokers("artemis")
+@pytest.mark.parametrize("remote", [False, True])
+def test_move_back_is_not_discarded_as_a_duplicate(server, connection, queue, remote):
+    properties = {"_AMQ_DUPL_ID": "order-1", "colour": "red", "JMSXGroupID": "lamps"}
+    session, parked = connection.create_session(), server.create_queue()
+    session.create_producer(queue).send("order", properties=properties)
+    for source, target in ((queue, parked), (parked, queue)):
+        assert main(["move", server.url, source.name, target.name, *(["--to-url", server.url] if remote else [])]) == 0
+    message = session.create_consumer(queue).receive(timeout=TIMEOUT)
+    assert (message.body, message.properties["colour"], message.properties["JMSXGroupID"]) == ("order", "red", "lamps")
 
 
 @real_brokers
