@@ -602,6 +602,10 @@ class ClientConsumer:
         self.failure_streak = (key, count)
         return count
 
+    def can_buffer_again(self, delivery: Delivery) -> bool:
+        """Return whether a delivered message can go back into the buffer. A streamed body cannot be read twice."""
+        return not self.closing and delivery.link is self.link and delivery.stream is None
+
     def redeliver_keeping_buffer(self, delivery: Delivery, failed_alone: bool) -> Procedure[None]:
         """Redeliver a message without releasing the buffer, for a broker that counts releases (RabbitMQ 4).
 
@@ -610,7 +614,7 @@ class ClientConsumer:
         """
         self._delivered_count -= 1
         link, tracker = delivery.link, self.session.deliveries
-        if self.closing or link is not self.link or delivery.stream is not None:
+        if not self.can_buffer_again(delivery):
             tracker.settle(delivery, MODIFIED_FAILED)
         elif not failed_alone or rabbitmq.is_from_stream(delivery.payload):
             self.unsettled -= 1
@@ -662,6 +666,7 @@ class ClientConsumer:
             self._fail_and_report(self._detach_error(error))
         self.drain.update(None)
         self._drop_unread()
+        session.detaching.discard(self)
         complete(self.detached)
 
     def _detach_error(self, error: AmqpError | None) -> JMSError:
@@ -775,9 +780,13 @@ class ClientConsumer:
             self.detach()
 
     def detach(self) -> None:
+        subscriptions = self.session.connection.subscriptions
         if self.link is not None and self.link.attached:
             self.link.detach(closed=not self._is_durable)  # Closing the link would delete a durable subscription.
-        self.session.connection.subscriptions.unregister(self)
+            if self.subscription is not None:
+                self.session.detaching.add(self)
+                subscriptions.track_detach(self.subscription, self.detached)
+        subscriptions.unregister(self)
 
 
 def _insert_by_priority(buffer: deque[Delivery], delivery: Delivery) -> None:

@@ -85,6 +85,19 @@ class LinkDrain:
             finally:
                 link.session.set_waiting(False)
 
+    def fetch_withheld(self, deadline: float | None) -> Procedure[None]:
+        """Repeat a completed drain with one credit, if Artemis may have withheld a message.
+
+        Artemis can respond to a drain after it has assigned a large message to the link, but before the first frame.
+        It sends that message when it next gets credit, ahead of any that were requeued in the meantime.
+        """
+        link = self._link
+        if self._connection.profile.name != "artemis" or self.used_all_credit:
+            return
+        if link is not None and link.attached and link.remote_attached:
+            link.flow(1)
+            yield from self.wait(self.start(link), deadline)
+
     def update(self, link: Link | None) -> None:
         """Complete the drain if the link is gone, or has neither credit nor a partly received delivery."""
         if self.future is None or self.future.done():

@@ -64,7 +64,8 @@ class ClientSession:
         """The sources that have more than one consumer."""
         self.lingering: set[ClientConsumer] = set()
         """Closed consumers that stay attached until their delivered messages are settled."""
-        self._detaching: set[LinkOwner] = set()
+        self.detaching: set[LinkOwner] = set()
+        """Closed producers and consumers whose `detached` future a call may be waiting for."""
 
         self.controller = TransactionController(connection, self) if mode is AcknowledgeMode.TRANSACTED else None
         self.enlisted_consumers: list[ClientConsumer] = []
@@ -167,6 +168,8 @@ class ClientSession:
                 yield from self.requeue(siblings, connection.request_deadline())
             finally:
                 self._unregister(consumer)
+        if consumer.subscription is not None:
+            yield from connection.subscriptions.free_link_name(consumer.subscription)
         yield from self.wait_online()
         consumer.set_destination(connection.temporary.current(consumer.destination))
         self.check()
@@ -330,6 +333,9 @@ class ClientSession:
         drains = [(consumer.drain, consumer.start_requeue()) for consumer in consumers]
         for drain, future in drains:
             yield from drain.wait(future, deadline)
+        for consumer in consumers:
+            if not consumer.closing:  # A detach requeues a withheld message in order.
+                yield from consumer.drain.fetch_withheld(deadline)
 
     def _finish_requeue(self, consumers: list[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
         self.deliveries.return_to_broker(consumers, failed)
@@ -345,13 +351,22 @@ class ClientSession:
         self.deliveries.flush_lazy()
         failed = self.deliveries.take_unacknowledged()
         if self.connection.profile.counts_releases:
-            for delivery in reversed(failed):  # Each goes to the front of its consumer's buffer.
-                consumer: ClientConsumer = delivery.link.context
-                yield from consumer.redeliver_keeping_buffer(delivery, failed_alone=len(failed) == 1)
+            yield from self._redeliver_keeping_buffers(failed)
             yield from self.deliveries.wait_for_deferred(self.connection.request_deadline())
         elif failed:
             consumers = self._consumers_of(dict.fromkeys(delivery.link.context.source_key for delivery in failed))
             yield from self.requeue(consumers, self.connection.request_deadline(), failed)
+
+    def _redeliver_keeping_buffers(self, failed: list[Delivery]) -> Procedure[None]:
+        """Redeliver `failed` without releasing any unread message, for a broker that counts releases (RabbitMQ 4)."""
+        returned: list[Delivery] = []
+        kept: list[Delivery] = []
+        for delivery in failed:
+            (kept if delivery.link.context.can_buffer_again(delivery) else returned).append(delivery)
+        # A quorum queue redelivers in the order of return, whereas each kept message goes to the front of a buffer.
+        for delivery in (*returned, *reversed(kept)):
+            consumer: ClientConsumer = delivery.link.context
+            yield from consumer.redeliver_keeping_buffer(delivery, failed_alone=len(failed) == 1)
 
     # Transactions
 
@@ -530,7 +545,7 @@ class ClientSession:
         self._fail_requests(error, error)
         if self.streamed_body is not None:
             self.streamed_body.fail(error)
-        for owner in (*self.link_owners, *self.lingering, *self._detaching):
+        for owner in (*self.link_owners, *self.lingering, *self.detaching):
             owner.fail(error)
         self.deliveries.clear()
         fail(self.begun, error)
@@ -554,7 +569,7 @@ class ClientSession:
         self._interrupt_consumers(interruption, events)
         for producer in self.producers:
             producer.on_interrupted(interruption)
-        for owner in self._detaching:
+        for owner in self.detaching:
             owner.link = None
             complete(owner.detached)
         if self.restoring:
@@ -598,11 +613,11 @@ class ClientSession:
         """Wait for the broker to confirm the detach of a closed producer or consumer."""
         if self.ended.done():
             return
-        self._detaching.add(owner)
+        self.detaching.add(owner)
         try:
             yield owner.detached, self.connection.close_deadline()
         finally:
-            self._detaching.discard(owner)
+            self.detaching.discard(owner)
 
     def begin_close(self, listening: bool = False) -> None:
         """Stop delivering messages, end blocked receives, and fail sends that are waiting for credit.
@@ -644,6 +659,9 @@ class ClientSession:
         if self.failure is None:
             try:
                 yield from self._settle_outstanding_work()
+            except JMSError as error:
+                self.sends.fail_all(self.engine_session, error)  # Otherwise their callbacks might never run.
+                raise
             finally:
                 self.engine_session.end()
                 for consumer in (*self.consumers, *self.lingering):
@@ -677,7 +695,7 @@ class ClientSession:
 
     def _end_waiting_calls(self) -> None:
         """Complete pending detaches and drains, and fail pending attaches, because the session's links have ended."""
-        for owner in list(self._detaching):
+        for owner in list(self.detaching):
             complete(owner.detached)
         for consumer in (*self.consumers, *self.lingering):
             complete(consumer.drain.future)

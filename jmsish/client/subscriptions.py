@@ -7,6 +7,8 @@ name only distinguishes the links of one connection.
 
 from __future__ import annotations
 
+from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -15,7 +17,7 @@ from jmsish.client.links import convert_attach_errors
 from jmsish.client.operations import Interrupted, Procedure
 from jmsish.codec.termini import Target
 from jmsish.destination import Destination
-from jmsish.errors import IllegalStateError, InvalidDestinationError
+from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError
 
 
 @dataclass(frozen=True)
@@ -64,6 +66,8 @@ class SubscriptionRegistry:
         self._session = session
         self._connection = session.connection
         self._groups: dict[Subscription, _SubscriberGroup] = {}
+        self._pending_detaches: dict[Future[None], str] = {}
+        """The subscription name for each detach that the broker has not confirmed."""
 
     def _link_name(self, subscription: Subscription, number: int) -> str:
         """Return the name that the JMS mapping gives to a subscription's link. `number` counts from 1."""
@@ -81,6 +85,24 @@ class SubscriptionRegistry:
             return ()
         return ("shared", "global") if self._connection.client_id is None else ("shared",)
 
+    def track_detach(self, subscription: Subscription, detached: Future[None]) -> None:
+        """Treat a subscription's link name as in use until `detached` completes."""
+        self._pending_detaches[detached] = subscription.name
+        detached.add_done_callback(self._pending_detaches.pop)
+
+    def free_link_name(self, subscription: Subscription) -> Procedure[None]:
+        """Detach the closed consumers that would conflict with a new one, and wait for the broker to confirm it."""
+        for other in self._consumers(subscription.name, subscription.durable):
+            if other.closed and not (subscription.shared and other.subscription == subscription):
+                other.detach()  # It is attached only for unsettled messages.
+        yield from self._wait_for_detaches(subscription.name)
+
+    def _wait_for_detaches(self, name: str) -> Procedure[None]:
+        """Wait until a name can be reused. Artemis never responds to an attach that arrives along with the detach."""
+        for detached in [future for future, other in self._pending_detaches.items() if other == name]:
+            with suppress(JMSError):  # The request that follows reports a failed or unresponsive connection.
+                yield detached, self._connection.request_deadline()
+
     def register(self, consumer: Subscriber) -> str:
         """Register a consumer and return its link name.
 
@@ -95,17 +117,15 @@ class SubscriptionRegistry:
                 "or use create_shared_durable_consumer()"
             )
         for other in self._consumers(subscription.name, subscription.durable):
-            can_share = subscription.shared and other.subscription == subscription
-            if other.closed:
-                if not can_share:
-                    other.detach()  # It is attached only for unsettled messages, and may hold the link name.
-            elif other.subscription != subscription:
+            if other.closed and subscription.shared and other.subscription == subscription:
+                continue  # It keeps its own link until its messages are settled.
+            if other.subscription != subscription:
                 raise IllegalStateError(f"cannot open {subscription}: {other.subscription} has a consumer")
-            elif not can_share:
+            if not subscription.shared:
                 raise IllegalStateError(
                     f"{subscription} has a consumer already: close it, or use a shared subscription"
                 )
-            elif (other.destination, other.selector) != (consumer.destination, consumer.selector):
+            if (other.destination, other.selector) != (consumer.destination, consumer.selector):
                 raise IllegalStateError(
                     f"{subscription} is in use for {other.destination} with selector {other.selector!r}: "
                     f"a consumer of {consumer.destination} with selector {consumer.selector!r} cannot share it"
@@ -162,6 +182,7 @@ class SubscriptionRegistry:
             raise IllegalStateError(
                 f"cannot unsubscribe from {name!r}: close its consumers, and acknowledge or commit their messages"
             )
+        yield from self._wait_for_detaches(name)
         yield from connection.open()
         with convert_attach_errors(f"to the subscription {name[:80]!r}"):
             link = self._session.begin().receiver(

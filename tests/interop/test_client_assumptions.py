@@ -157,6 +157,20 @@ class TestReceiving:
         connection.close()
         assert drain_queue(server.url, queue, 11) == BODIES[1:]
 
+    @on_brokers("artemis")
+    @pytest.mark.parametrize("transacted", [False, True])
+    def test_large_messages_keep_their_order_after_redelivery(self, server, connection, queue, transacted):
+        """Artemis can respond to a drain while it withholds a message above 100 KiB."""
+        fill(server.url, queue, [body.ljust(300_000) for body in BODIES])
+        session = connection.create_session(transacted, AcknowledgeMode.CLIENT)
+        consumer = session.create_consumer(queue)
+        for body in BODIES:
+            consumer.receive(timeout=TIMEOUT)
+            session.rollback() if transacted else session.recover()
+            message = consumer.receive(timeout=TIMEOUT)
+            assert message.body.rstrip() == body
+            session.commit() if transacted else message.acknowledge()
+
     @real_brokers
     def test_unacknowledged_message_is_marked_redelivered(self, server, queue):
         fill(server.url, queue, ["order"])
@@ -287,6 +301,23 @@ class TestTransactions:
         connection.close()
         assert drain_queue(server.url, target, 1) == BODIES[:1]
         assert drain_queue(server.url, queue, 11) == BODIES[1:]
+
+    @pytest.mark.parametrize("transacted", [False, True])
+    def test_durable_consumer_reopens_after_closing_with_a_message(self, server, queue, transacted):
+        """The old link detaches late, and has the same name as the new one."""
+        topic = jmsish.Topic(f"topic-{queue.name}")
+        with jmsish.connect(server.url, client_id=queue.name) as connection:
+            session = connection.create_session(transacted, AcknowledgeMode.CLIENT)
+            with session.create_durable_consumer(topic, "audit") as consumer:
+                fill(server.url, topic, ["order"])
+                assert receive(consumer, 1) == ["order"]
+            if transacted:
+                session.rollback()
+            with session.create_durable_consumer(topic, "audit") as consumer:
+                message = consumer.receive(timeout=TIMEOUT)
+            assert message.body == "order"
+            session.commit() if transacted else message.acknowledge()
+            session.unsubscribe("audit")
 
     def test_sessions_of_a_connection_are_independent(self, server, connection, queue):
         sessions = [connection.create_session(transacted=True) for _ in range(3)]

@@ -85,6 +85,31 @@ def test_rabbitmq_batches_and_streams_are_redelivered_locally(prefix, count):
     assert dispositions(peer) == []
 
 
+def test_rabbitmq_messages_of_a_closed_consumer_return_in_order():
+    peer = Peer(properties=RABBITMQ)
+    session, consumer = open_consumer(peer)
+    peer.enqueue(3)
+    peer.receive(consumer, 3)
+    peer.run(consumer.close())
+    peer.take_log()
+    peer.run(session.recover())
+    assert dispositions(peer)[0] == "failed 0-2"
+
+
+@pytest.mark.parametrize(("profile", "expected"), [("artemis", ["failed 0", "released 1"]), ("unknown", ["failed 0"])])
+def test_message_that_artemis_withholds_from_a_drain_is_requeued_too(profile, expected):
+    peer = Peer(profile=profile)
+    session, consumer = open_consumer(peer)
+    peer.enqueue(1)
+    peer.receive(consumer, 1)
+    recovering = peer.begin(session.recover())
+    peer.pump()
+    peer.messages.append(message(2))  # Sent with the first credit after the response to the drain.
+    peer.take_log()
+    peer.run(recovering)
+    assert dispositions(peer) == expected
+
+
 def test_rabbitmq_redelivery_flag_does_not_count_as_a_failure():
     peer = Peer(properties=RABBITMQ, max_redeliveries=0)
     _, consumer = open_consumer(peer)

@@ -359,10 +359,11 @@ def test_close_that_times_out_says_that_sends_may_be_lost() -> None:
     peer = ProducerPeer()
     producer = peer.producer(peer.auto_session())
     peer.send_outcome = None
-    assert producer.post(message(1), None)
+    assert producer.post(message(1), Completion(lambda *_: None, TextMessage("m1"), producer.session))
     with pytest.raises(OperationTimeoutError, match="close_timeout, so messages may be lost") as caught:
         peer.run(producer.session.close())
     assert caught.value.outcome_unknown
+    assert completions(peer) == ["m1"]
 
 
 def test_commit_fails_if_a_close_dropped_a_send() -> None:

@@ -377,6 +377,26 @@ def test_resubscribe_keeps_old_deliveries_acknowledgeable() -> None:
     assert harness.peer.take_log()[-1] == "accepted 0"
 
 
+@pytest.mark.parametrize("operation", ["subscribe", "unsubscribe"])
+def test_link_name_is_reused_only_after_the_broker_has_detached(operation: str) -> None:
+    harness = Harness()
+    first = harness.subscribe(UNSHARED_DURABLE)
+    harness.peer.enqueue(1)
+    harness.peer.receive(first, 1)
+    harness.peer.run(first.close())
+    harness.peer.take_log()
+    harness.session.deliveries.acknowledge(None)  # This detaches the link without waiting.
+    if operation == "subscribe":
+        steps = harness.begin(subscription=UNSHARED_DURABLE)[1]
+    else:
+        steps = harness.peer.core.subscriptions.unsubscribe("s")
+        harness.peer.answer_attach = lambda link: link.attach(source=Source(address="prices"))
+    harness.peer.begin(steps)
+    assert harness.peer.take_log() == ["accepted 0", "detach"]
+    harness.peer.run(steps)
+    assert "attach" in harness.peer.take_log()
+
+
 def test_unshared_durable_requires_a_client_id() -> None:
     harness = Harness(None)
     _, steps = harness.begin(subscription=UNSHARED_DURABLE)

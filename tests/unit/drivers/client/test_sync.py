@@ -141,7 +141,7 @@ def test_loss_during_detach_completes_close(proxy: MutableProxy) -> None:
     proxy.mute()
     closes = [in_thread(consumer.close), in_thread(producer.close)]
     driver = connection._driver
-    while len(session._core._detaching) < 2:
+    while len(session._core.detaching) < 2:
         driver.call(lambda: None)
     cut(connection)
     assert [close.result(TIMEOUT) for close in closes] == [None, None]
