@@ -660,7 +660,8 @@ class ClientSession:
             try:
                 yield from self._settle_outstanding_work()
             except JMSError as error:
-                self.sends.fail_all(self.engine_session, error)  # Otherwise their callbacks might never run.
+                # The broker may never respond, which would leave callbacks and blocked sends waiting.
+                self.sends.fail_all(self.engine_session, wrap_error(ConnectionLostError, str(error), error, "session"))
                 raise
             finally:
                 self.engine_session.end()

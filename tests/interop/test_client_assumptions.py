@@ -311,8 +311,7 @@ class TestTransactions:
             with session.create_durable_consumer(topic, "audit") as consumer:
                 fill(server.url, topic, ["order"])
                 assert receive(consumer, 1) == ["order"]
-            if transacted:
-                session.rollback()
+            session.rollback() if transacted else session.recover()
             with session.create_durable_consumer(topic, "audit") as consumer:
                 message = consumer.receive(timeout=TIMEOUT)
             assert message.body == "order"
