@@ -4,7 +4,7 @@ from jmsish.broker import Binding, ConnectionView, SubscriptionView, Transaction
 from jmsish.drivers.server.listener import Listener
 from jmsish.embedded.broker import Authenticator, Config, EmbeddedBroker
 from jmsish.embedded.policy import Policy
-from jmsish.embedded.router import Connector, Router
+from jmsish.embedded.router_views import Connector, Router
 from jmsish.embedded.views import ExchangeView, QueueView
 from jmsish.freezing import Freeze, FrozenExchange
 

@@ -45,7 +45,7 @@ from jmsish.embedded.listeners import (
 )
 from jmsish.embedded.memory_limit import available_memory
 from jmsish.embedded.policy import Policy
-from jmsish.embedded.router import Connector, Router, check_role
+from jmsish.embedded.router_views import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
 from jmsish.embedded.views import ExchangeView, QueueView
 from jmsish.engine.selection import resolve_engine
