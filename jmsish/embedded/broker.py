@@ -141,7 +141,7 @@ class EmbeddedBroker:
             raise error.in_file(os.fspath(config)) from error
 
     def _prepare(self) -> None:
-        """Create the state for one run: the broker or router, its driver and the users file."""
+        """Create the broker or router, its driver and the users file reader. Each start after a stop needs new ones."""
         self._core, self._driver = self._create_core(BrokerConfig.from_mapping(self._config))
         self._driver.tasks.dial = Dialer(self._driver, self._sockets).dial
         self._reactor: SocketReactor | None = None
@@ -450,7 +450,7 @@ class EmbeddedBroker:
         return self._call(self._core.connections)
 
     def _estimated_blocks(self) -> int:
-        """Estimate the memory blocks used by connections, links, queues and messages."""
+        """Estimate how many blocks of Python's memory allocator the connections, links, queues and messages need."""
         return self._call(self._core.estimated_blocks)
 
     def _call(self, function: Callable[[], _T]) -> _T:
@@ -521,7 +521,8 @@ class EmbeddedBroker:
 
         Raises:
             InvalidDestinationError: A queue does not exist.
-            ValueError: The queues are the same, or one is a temporary or subscription queue.
+            ValueError: The queues are the same, only one of them is durable, or one is a temporary or subscription
+                queue.
             IllegalStateError: A queue is already redirected.
         """
         pair = name_of(source), name_of(target)
@@ -550,8 +551,9 @@ class EmbeddedBroker:
     def exchange(self, name: Name) -> ExchangeView:
         """Return a live view of an exchange.
 
-        ``amq.direct``, ``amq.topic``, ``amq.fanout`` and ``amq.match`` (headers) always exist. A topic without its
-        own exchange is a key of ``amq.topic``. The nameless exchange, ``""``, binds every queue by its name.
+        ``amq.direct``, ``amq.topic``, ``amq.fanout`` and ``amq.match`` (headers) always exist. Messages for a topic
+        that has no exchange of the same name go to ``amq.topic``, with the topic name as the routing key. The nameless
+        exchange, ``""``, binds every queue by its name.
 
         Args:
             name: The exchange or its name.

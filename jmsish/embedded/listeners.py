@@ -64,7 +64,7 @@ def create_tls(
     require_client_certificate: bool,
     protocol: str,
 ) -> Tls:
-    """Return the given TLS context, one backed by the certificate files, or None."""
+    """Return ``ssl_context`` if given, else a `ServerCertificates` for the certificate files, or None for no TLS."""
     check_pem_path("certificate", certificate)
     check_pem_path("key", key)
     if ssl_context is not None and not isinstance(ssl_context, ssl.SSLContext):

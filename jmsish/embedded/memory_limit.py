@@ -35,7 +35,11 @@ def _machine_limit() -> int:
 
 
 def cgroup_limits(membership: Path, root: Path) -> Iterator[int]:
-    """Yield the memory limits of the process's cgroup (version 1 or 2) and its ancestors."""
+    """Yield the memory limits of the process's cgroup (version 1 or 2) and its ancestors.
+
+    ``membership`` is the file that lists the process's cgroups, and ``root`` is where the cgroup file system is
+    mounted.
+    """
     with suppress(OSError, ValueError):
         for line in membership.read_text().splitlines():
             _, controllers, name = line.split(":", 2)

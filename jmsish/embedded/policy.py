@@ -106,15 +106,15 @@ class Policy:
         self._call(lambda: self._broker.admission.put_group(vhost, name, settings))
 
     def delete_group(self, vhost: str, name: str) -> None:
-        """Delete a user group. On their next connection, its users count as unlisted.
+        """Delete a user group. From their next connection on, its users are treated like those in no group.
 
         Args:
             vhost: The virtual host.
             name: The group.
 
         Raises:
-            ValueError: The group does not exist, or it is ``$default`` and unknown users are allowed. Deleting it
-                would then lift their restrictions.
+            ValueError: The group does not exist, or it is ``$default`` while ``allow_unknown_user`` is set. Deleting
+                it would then lift the restrictions on users that no group lists.
         """
         self._call(lambda: self._broker.admission.delete_group(vhost, name))
 
@@ -149,7 +149,7 @@ class Policy:
         return self._call(self._broker.denials.snapshot)
 
     def reset_denials(self) -> None:
-        """Zero the counters, except those of current connections."""
+        """Zero the counters in :attr:`denials`, except those that count the currently open connections."""
         self._call(self._broker.denials.reset)
 
     def connected(self, vhost: str) -> tuple[dict[str, int], dict[str, int]]:

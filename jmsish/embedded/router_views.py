@@ -152,7 +152,10 @@ class Router:
         return self._call(lambda: [Connector(self._driver, connector) for connector in self._node.connectors.values()])
 
     def reaches(self, address: str) -> bool:
-        """Return whether a sender attached here to ``address`` would get credit now."""
+        """Return whether this router knows of a receiver for ``address``, so that a sender here would get credit.
+
+        Link routes are not considered; see :meth:`wait_for_link_route`.
+        """
         return self._call(lambda: self._node.reaches(address))
 
     def wait_for_address(self, address: str, timeout: float | None = 10.0) -> None:

@@ -45,7 +45,11 @@ def open_broker(directory: str, create: Callable[[StoredState], Broker]) -> tupl
 
 
 class StoreDriver(BrokerDriver):
-    """A driver with a thread that executes the journal's batches. The broker lock is never held during disk I/O."""
+    """A broker driver with an extra thread for the store. The broker lock is never held during disk I/O.
+
+    The broker's *journal* collects the changes to write and the message bodies to read. The thread takes this work from
+    the journal one *batch* at a time.
+    """
 
     def __init__(self, broker: Broker, store: SqliteStore) -> None:
         super().__init__(broker, name=broker.name, clock=broker.now)
@@ -84,7 +88,10 @@ class StoreDriver(BrokerDriver):
         self._sync_then(lambda: None)
 
     def _sync_then(self, action: Callable[[], None]) -> None:
-        """Sync, and run an action under the broker lock before the next batch is taken."""
+        """Wait until all changes so far are on disk, then run ``action`` under the broker lock.
+
+        The action runs before the store thread takes its next batch, even if the write failed.
+        """
         synced: Future[str | None] = Future()
 
         def complete(error: str | None) -> None:
@@ -104,7 +111,7 @@ class StoreDriver(BrokerDriver):
             raise StoreError(f"{error}; the change is in effect and will be stored when the disk recovers")
 
     def read_bodies(self, body_ids: Sequence[int]) -> dict[int, bytes]:
-        """Read bodies on the calling thread, which also works after the broker has stopped."""
+        """Read stored message bodies by id. This uses the calling thread, so it works after the broker has stopped."""
         with snapshot(self._store.directory, "read", verify_log=False) as database:
             return read_bodies(database, body_ids)
 
@@ -135,7 +142,7 @@ class StoreDriver(BrokerDriver):
             super().call(lambda: None)  # starts the timers of recovered messages
             while True:
                 closing = self._closing.is_set()
-                with self._lock:  # call() would add a dispatch round to the latency of every send
+                with self._lock:  # not call(), which also dispatches and so would delay every send
                     batch = self._journal.take_batch()
                 self.pump()  # process the input of threads that found the lock taken
                 if batch is None:
@@ -151,7 +158,11 @@ class StoreDriver(BrokerDriver):
             self._store.close()
 
     def _execute(self, batch: Batch) -> bool:
-        """Execute a batch and report the result to the journal. Return False if the next one should wait a while."""
+        """Write and read a batch, and report the result to the journal.
+
+        Return False if the store thread should pause before retrying: the read failed, or a write without new messages
+        failed. After a failed write with new messages, the journal rejects those and the rest is retried at once.
+        """
         failure = bodies = None
         try:
             if batch.changes:
@@ -171,7 +182,7 @@ class StoreDriver(BrokerDriver):
         return bodies is not None and (failure is None or batch.changes.has_sends)
 
     def _log_failure(self, reason: str) -> None:
-        """Log at most one failure per interval. On a nearly full disk, writes fail and succeed in turn."""
+        """Log at most one failure a minute, because on a nearly full disk writes fail and succeed in turn."""
         if monotonic() >= self._quiet_until:
             self._quiet_until, self._failure_logged = monotonic() + _LOG_INTERVAL_SECONDS, True
             _log.error("%s (directory %r)", reason, str(self._store.directory))

@@ -35,7 +35,7 @@ class QueueView:
         self._view = view
 
     def _follow_restart(self, driver: BrokerDriver, broker: Broker) -> None:
-        """Switch to the restarted broker's queue, or to an empty deleted one if it did not survive."""
+        """Point this view at the restarted broker's queue, or at an empty, deleted queue if that no longer exists."""
         queue = broker.nodes.queues.get(self.name)
         if queue is None:
             queue = BrokerQueue(self.name, self._view.settings, broker)
@@ -104,7 +104,7 @@ class QueueView:
 
     @property
     def dequeued(self) -> int:
-        """The total number of messages removed: acknowledged, dead-lettered or purged."""
+        """The total number of messages removed: acknowledged, dead-lettered, purged or :attr:`dropped`."""
         return self._driver.call(lambda: self._view.dequeued)
 
     @property
@@ -166,7 +166,7 @@ class QueueView:
         """Take a snapshot of the available messages without consuming them.
 
         Args:
-            acquired: Include every message in the queue, such as those that consumers hold.
+            acquired: Also include the messages that consumers hold or that wait for a redelivery delay to end.
 
         Returns:
             The messages in queue order. One that cannot be decoded appears as a BytesMessage of its raw encoding.
@@ -186,9 +186,10 @@ class QueueView:
 class ExchangeView:
     """A live view of an exchange: each attribute reads the current state. See :meth:`EmbeddedBroker.exchange`.
 
-    Methods that change bindings wait while another owner has the exchange frozen, and raise
-    :class:`~jmsish.errors.FreezeTimeoutError` after ``timeout``. Inside your own freeze they raise
-    :class:`~jmsish.errors.FreezeReentryError`; call the freeze's methods instead.
+    A *freeze* (see :meth:`freeze`) belongs to the thread or task that entered it, its *owner*. Methods that change
+    bindings wait while another owner has the exchange frozen, and raise :class:`~jmsish.errors.FreezeTimeoutError`
+    after ``timeout``. Inside your own freeze they raise :class:`~jmsish.errors.FreezeReentryError`; call the freeze's
+    methods instead.
     """
 
     __slots__ = ("__weakref__", "_driver", "_freezes", "_view")
@@ -199,7 +200,7 @@ class ExchangeView:
         self._freezes = freezes
 
     def _follow_restart(self, driver: BrokerDriver, broker: Broker) -> None:
-        """Switch to the restarted broker's exchange, or become deleted if it did not survive."""
+        """Point this view at the restarted broker's exchange, or mark it as deleted if that no longer exists."""
         try:
             self._driver, self._view, self._freezes = driver, broker.exchange(self.name), broker.freezes
         except InvalidDestinationError:
@@ -332,7 +333,7 @@ class ExchangeView:
             timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
 
         Returns:
-            False if an equivalent binding already existed, otherwise True.
+            False if the queue was already bound with this key and these arguments, otherwise True.
 
         Raises:
             InvalidDestinationError: The queue does not exist.
@@ -347,7 +348,8 @@ class ExchangeView:
 
         Args:
             queue: The queue or its name.
-            key: The binding key, or an equivalent pattern.
+            key: The binding key. Topic patterns are normalised before comparison, so it need not be spelled as it was
+                bound.
             timeout: Longest wait for another owner's freeze, in seconds. 0 does not wait; None has no limit.
 
         Returns:
@@ -403,7 +405,7 @@ class ExchangeView:
 
 
 def _view_repr(view: QueueView | ExchangeView, driver: BrokerDriver) -> str:
-    """Return a view's repr. Inside the broker, where reading state would deadlock, show only its name."""
+    """Return a view's repr. If this thread is already running broker code, show only the name, to avoid a deadlock."""
     if driver.is_reentered():
         return f"<{type(view).__name__} {view.name!r}>"
     return driver.call(lambda: repr(view._view))

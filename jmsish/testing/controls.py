@@ -81,7 +81,7 @@ class VirtualClock:
         """Move to the next deadline or the target, and return whether the target was reached."""
         deadlines = [due for listener in self._subscribed() if (due := listener.deadline) is not None]
         with self._lock:
-            # Listeners with past deadlines have already been notified at the current time.
+            # Ignore deadlines that are not in the future: stopping at them would not move the clock.
             next_stop = min((due for due in deadlines if self._now < due < target), default=target)
             self._now = max(self._now, next_stop)
             return next_stop >= target

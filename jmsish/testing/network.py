@@ -74,7 +74,8 @@ class RouterNetwork:
         limits: The maximum message size in bytes, by router name.
         transport: ``"vm"`` for in-process connections, or ``"tcp"`` for loopback sockets.
         multicast: The address prefixes whose messages go to every consumer.
-        routes: Link routes, as a mapping from address prefix to router name and broker URL.
+        routes: Link routes. Each address prefix maps to a pair: the name of the router that connects to the broker,
+            and the broker's URL.
         configs: Additional configuration sections, by router name.
         clock: A :class:`VirtualClock`, or None for real time.
 
@@ -163,7 +164,7 @@ class RouterNetwork:
         self.routers[initiator].connector(f"{scheme}//{login}{address}", role=role, name=f"to {acceptor}")
 
     def _add_account(self, initiator: str, acceptor: str) -> None:
-        """If the acceptor requires authentication, find or create an account for the initiator."""
+        """If the router ``acceptor`` requires a login, find or create the account with which ``initiator`` connects."""
         config = self._configs[acceptor]
         if not config.get("users") and "users_file" not in config.get("authentication", {}):
             return
@@ -259,7 +260,10 @@ class RouterNetwork:
 
 
 def parse_topology(line: str) -> tuple[list[str], list[tuple[str, str]]]:
-    """Return the router names and (initiator, acceptor) pairs. The edge, or else the first router, initiates."""
+    """Return the router names, and for each connection the routers that open and accept it: (initiator, acceptor).
+
+    An edge router always opens its connection. Of two interior routers, the one written first does.
+    """
     names: dict[str, None] = {}
     pairs = []
     for part in line.split(","):

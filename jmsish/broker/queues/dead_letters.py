@@ -24,13 +24,16 @@ KIND: Final = "x-opt-dead-letter-kind"
 TOPIC: Final = "x-opt-dead-letter-topic"
 """For a subscription, the subscribed topic. The topic that the message was sent to remains in ``to``."""
 EXCHANGE: Final = "x-opt-dead-letter-exchange"
-"""For a subscription, its exchange."""
+"""For a message from a subscription, the exchange that the subscription is bound to."""
 REASON: Final = "x-opt-dead-letter-reason"
 """``rejected``, ``max-delivery-attempts``, ``truncated`` or ``expired``."""
 ERROR: Final = "x-opt-dead-letter-error"
 """The error with which the receiver rejected the message."""
 MAX_ERROR_CHARS: Final = 1024
-"""The error is truncated, because one disposition can copy it into every unsettled message of a session."""
+"""The most characters of the receiver's error that are kept in the ``ERROR`` annotation.
+
+One disposition can reject every unsettled message of a session, and each of them gets a copy of the error.
+"""
 TIME: Final = "x-opt-dead-letter-time"
 COUNT: Final = "x-opt-dead-letter-delivery-count"
 """The number of failed deliveries."""

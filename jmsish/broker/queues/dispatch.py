@@ -1,8 +1,9 @@
 """Consumers of a queue, and the dispatch loop that delivers messages to them.
 
-Competing consumers are served round-robin, highest priority first. A consumer without credit or output space leaves
-this *rotation* until it calls :func:`request_messages`. A consumer that found no eligible message is *idle* until a
-message arrives. Browsers get copies and acquire nothing. An *exclusive* queue serves only one consumer at a time.
+Competing consumers are served round-robin, highest priority first. A consumer without credit or output space (room in
+its connection's output buffer) leaves this *rotation* until it calls :func:`request_messages`. A consumer that found no
+eligible message is *idle* until a message arrives. Browsers get copies and acquire nothing. An *exclusive* queue serves
+only one consumer at a time.
 
 Evaluating selectors is limited by a *scan budget* per broker step (one round of input and dispatch). A scan that
 exceeds the budget continues in the next step.
@@ -51,27 +52,29 @@ class Consumer:
         """The consumer's message filter, or None to accept every message."""
         self.priority = priority
         self.session: object = self
-        """The consumer's session.
+        """An object that identifies the consumer's session. It is only compared by identity.
 
-        A session keeps its own deliveries in order, so a group or exclusive queue can pass between its consumers
-        without waiting for settlement.
+        A session keeps its own deliveries in order. A message group or an exclusive queue can therefore pass from one
+        consumer to another in the same session without waiting for earlier messages to be settled.
         """
         self.weight = 1
-        """The relative cost of evaluating the consumer's selector, at least 1."""
+        """The scan budget that one evaluation of the consumer's selector uses on a small message, at least 1."""
         self.search = None if selects is None or copies else Search(self, queue, selects)
         """How far the consumer has scanned the queue. None for a browser, or without a message filter."""
         self.searching = False
-        """Whether a scan of the queue is unfinished, because the budget ran out or a stored body is loading."""
+        """Whether a scan of the queue is unfinished, because the scan budget ran out or a stored body is loading."""
         self.in_rotation = False
+        """Whether the consumer has called :func:`request_messages` and still waits to be served, even if idle."""
         self.drain_pending = False
         """Whether the consumer has requested a drain that has not been answered."""
         self.barred_from: Position = FRONT
-        """Where to resume looking among the messages that are barred (undeliverable) for some consumers.
+        """The queue position at which this consumer resumes its search among the barred messages.
 
-        All such messages before this position are barred for this consumer.
+        A *barred* message is one that certain consumers must not receive, for example after undeliverable-here. Every
+        barred message before this position excludes this consumer, so it need not be examined again.
         """
         self.next_position: Position = FRONT
-        """A browser's cursor."""
+        """For a browser, the queue position at which to look for its next message."""
 
     def can_take(self) -> bool:
         """Return whether the consumer has credit and its connection has room for more output."""
@@ -89,7 +92,10 @@ class Consumer:
         raise NotImplementedError
 
     def deliver_copy(self, payload: bytes, count: int, expires: float) -> bool:
-        """Send a copy to a browser. Return False if it exceeds the receiver's size limit."""
+        """Send a copy to a browser. Return False if it exceeds the receiver's size limit.
+
+        ``count`` is the message's delivery count, and ``expires`` its expiry in seconds since the epoch, or 0.
+        """
         raise NotImplementedError
 
     def drained(self) -> None:
@@ -125,7 +131,7 @@ class Rotation:
         self.chosen: Consumer | None = None
         """The active consumer of an exclusive queue."""
         self.stale = False
-        """The set of eligible consumers has changed, so the rotation must be rebuilt."""
+        """Whether the next dispatch must choose the exclusive consumer again, as consumers or settings have changed."""
 
     def add(self, consumer: Consumer) -> None:
         ready = self._by_priority.get(consumer.priority)
@@ -150,7 +156,7 @@ class Rotation:
             self.add(consumer)
 
     def rebuild(self, chosen: Consumer | None) -> None:
-        """Rebuild the rotation with all waiting consumers, or only with ``chosen`` on an exclusive queue."""
+        """Put all waiting consumers back into ``ranks``. If ``chosen`` is given, put the others on ``standby``."""
         self.stale = False
         self.chosen = chosen
         waiting = [consumer for _, ready in self.ranks for consumer in ready] + self.idle + self.standby
@@ -249,7 +255,7 @@ def reset_dispatch(queue: Queue) -> None:
 def serve(queue: Queue, now: float, budget: int = SCAN_BUDGET) -> None:
     """Deliver available messages and then answer drains.
 
-    ``budget`` limits selector evaluations. The unused part is left in ``queue.scan_budget``.
+    ``budget`` is the scan budget, which limits selector evaluations. The unused part is left in ``queue.scan_budget``.
     """
     queue.dirty = False
     queue.scan_budget = budget
@@ -279,7 +285,8 @@ def _choose_exclusive(queue: Queue, rotation: Rotation) -> None:
         candidates = [consumer for consumer in queue.consumers.values() if not consumer.is_browser]
         chosen = max(candidates, key=lambda item: item.priority, default=None)
         if chosen is not previous and queue.acquired and queue.handover_from is None:
-            # Without a previous consumer, any session may hold messages. The rotation equals no session.
+            # If there was no active consumer, any session may hold messages. Store the rotation as a placeholder that
+            # matches no session, so that the new consumer waits until no message is acquired.
             queue.handover_from = rotation if previous is None else previous.session
     elif queue.handover_from is not None:
         queue.handover_from = None

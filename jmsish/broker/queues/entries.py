@@ -1,12 +1,13 @@
 """The data structures that keep a queue's messages in order.
 
-Each priority has a :class:`Level`, a sequence of fixed-size blocks of slots. A message keeps its slot until it is
-removed, so requeueing restores its position in constant time at any depth. A block has one flag byte per slot,
-searched with ``bytearray.find``, and the level keeps sorted lists of the blocks that have available slots.
+Each priority has a :class:`Level`, a sequence of fixed-size blocks. A block consists of *slots*, each of which holds
+one message. A message keeps its slot until it is removed, so requeueing restores its position in constant time at any
+depth. A block has one flag byte per slot, searched with ``bytearray.find``, and the level keeps sorted lists of the
+blocks that have available slots.
 
 A *plain* message (no expiry, delay, group or earlier delivery) waits as bare ``bytes``, so even a million of them give
-the garbage collector nothing to traverse. Every acquisition creates a new :class:`Entry`, so a late disposition for an
-earlier delivery cannot affect the current one.
+the garbage collector nothing to traverse. Each time a message is acquired for delivery, it gets a new :class:`Entry`,
+so a late disposition for an earlier delivery cannot affect the current one.
 """
 
 from __future__ import annotations
@@ -38,14 +39,18 @@ RETURNED: Final = 2
 ARCHIVED: Final = 3
 """The message has been removed from the queue."""
 DEAD: Final = 4
-"""The entry waits for dead-lettering or for the store. It still counts as acquired, but no consumer can settle it."""
+"""The entry waits to be dead-lettered, or for the store to write its commit or load its body.
+
+It still counts as acquired, but no consumer can settle it.
+"""
 
 Position = tuple[int, int, int]
-"""(negated priority, block number, index). Sorts in delivery order."""
+"""A message's place in its queue: (negated priority, block number, slot index). Positions sort in delivery order."""
 FRONT: Final[Position] = (-256, 0, 0)
+"""A position that sorts before every message."""
 _CLOSED_BYTE: Final = bytes((CLOSED,))
 _STALE_BAR_SLACK: Final = 8
-"""A set of barred consumers is pruned when it exceeds the number of live consumers by this much."""
+"""``History.barred`` is cleared of departed consumers once it has this many more ids than the queue has consumers."""
 
 
 class History:
@@ -62,13 +67,14 @@ class History:
         self.due = 0.0
         """The end of the redelivery delay. Like ``expires``, it is in seconds since the epoch, or 0 for none."""
         self.barred: set[int] | None = None
+        """The ids of the consumers that must not receive the message."""
         self.group: Group | None = None
         self.closes_group = False
-        """The message closes its group."""
+        """Whether the message closes its group (JMSXGroupSeq -1), which frees the group to go to another consumer."""
 
 
 class Entry:
-    """A message with its slot and state. One entry covers at most one acquisition."""
+    """A message with its slot and state. Each time the message is acquired, a new entry replaces this one."""
 
     __slots__ = ("block", "history", "index", "payload", "state", "enlistment")
 
@@ -88,7 +94,10 @@ class Entry:
         return self.history
 
     def bar(self, consumer: int, live_consumers: Collection[int]) -> None:
-        """Prevent redelivery to a consumer. Ids of departed consumers are pruned now and then to bound the set."""
+        """Prevent redelivery to the consumer with this id.
+
+        Ids that are not in ``live_consumers`` are removed now and then, so that ``History.barred`` stays small.
+        """
         history = self.ensure_history()
         if history.barred is None:
             history.barred = set()
@@ -118,7 +127,11 @@ class Block:
 
 
 class BlockNumbers:
-    """A sorted list of block numbers. It can contain stale numbers, which readers drop when they meet them."""
+    """A sorted list of the numbers of the blocks that may have a slot with a certain flag.
+
+    Only ``numbers[start:]`` is in use. A number stays listed after its block has lost the last such slot, until a
+    search meets it and drops it.
+    """
 
     __slots__ = ("numbers", "start")
 
@@ -137,7 +150,7 @@ class BlockNumbers:
             insort(numbers, number, self.start)
 
     def drop(self, position: int) -> int:
-        """Remove the number at a position and return the next position. Removing the first is amortised O(1)."""
+        """Remove ``numbers[position]`` and return the next number's index. Removing the first is amortised O(1)."""
         if position != self.start:
             del self.numbers[position]
             return position
@@ -151,7 +164,7 @@ class BlockNumbers:
         return self.start
 
     def seek(self, number: int) -> int:
-        """Return the position of the first number that is at least ``number``."""
+        """Return the index in ``numbers`` of the first block number that is at least ``number``."""
         return bisect_left(self.numbers, number, self.start)
 
 
@@ -201,7 +214,7 @@ class Level:
         block.listed[flag] = True
 
     def append_entry(self, payload: bytes, history: History) -> Entry:
-        """Append a message with a history. It is unavailable until the caller calls :meth:`open`."""
+        """Append a message that has a :class:`History`. It is unavailable until the caller calls :meth:`open`."""
         block = self.tail
         if len(block.slots) == BLOCK_SIZE:
             block = self._next_block()
@@ -292,7 +305,7 @@ class Level:
         return messages, size
 
     def remove(self, block: Block, index: int) -> None:
-        """Empty a closed slot, and drop its block if that was the last message."""
+        """Empty a slot whose flag is ``CLOSED``, and drop its block if that was the block's last message."""
         block.slots[index] = None
         block.live -= 1
         self._drop_if_empty(block)
@@ -314,7 +327,7 @@ class Level:
         return block
 
     def first(self, flag: int, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first slot with a flag at or after (number, index)."""
+        """Return the block and index of the first slot with ``flag``, searching from ``index`` in block ``number``."""
         numbers = self.blocks_with[flag]
         if numbers is None:
             return None
@@ -333,7 +346,7 @@ class Level:
         return None
 
     def first_available(self, number: int, index: int) -> tuple[Block, int] | None:
-        """Return the first available slot at or after (number, index), even if only some consumers may take it."""
+        """Like :meth:`first`, but find any available slot, even one that only some consumers may take."""
         block = self.blocks.get(number)
         if block is not None:
             # Stripping the leading closed flags finds the first open one at C speed.

@@ -35,7 +35,7 @@ Location = tuple[Position, Level, Block, int]
 
 
 class Group:
-    """One group of one queue."""
+    """The state of one message group in one queue."""
 
     __slots__ = (
         "delays", "held", "id", "number", "offered", "offered_to", "owner", "pending", "queue", "session", "skipped_by",
@@ -53,7 +53,7 @@ class Group:
         self.delays = 0
         """The number of messages in a redelivery delay. The group waits for them, to keep its order."""
         self.pending: list[Position] = []
-        """A heap of the positions of the group's available messages. Some may be stale."""
+        """A heap of the queue positions of the group's available messages, and of some that have since been taken."""
         self.offered: Position | None = None
         self.offered_to: object = None
         """The holder whose heap the group was last pushed onto; ``offered`` is the position it was pushed with.
@@ -65,7 +65,11 @@ class Group:
 
     @property
     def is_open(self) -> bool:
-        """Whether the group can deliver: no message is in a redelivery delay, and ``group_window`` is not reached."""
+        """Whether the group's next message may be delivered.
+
+        It may not while one of the group's messages is in a redelivery delay, or while as many are acquired as the
+        queue's ``group_window`` setting allows.
+        """
         if self.delays:
             return False
         window = self.queue.settings.group_window
@@ -112,7 +116,10 @@ def grouped_at(queue: Queue, position: Position) -> Location | None:
 
 
 def compact(heap: list[Position], queue: Queue) -> None:
-    """Remove stale positions once they make up half of the heap, which keeps it proportional to the queue."""
+    """Remove the positions that no longer hold an available grouped message from a heap.
+
+    This is done only once the heap is more than twice as long as the queue, which keeps the cost per message low.
+    """
     if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * queue.depth:
         heap[:] = {position for position in heap if grouped_at(queue, position) is not None}
         heapify(heap)
@@ -149,7 +156,10 @@ class Groups:
         self.by_id: dict[str, Group] = {}
         self.owned: dict[Consumer, dict[Group, None]] = {}
         self._heads: dict[object, list[tuple[Position, int, Group]]] = {}
-        """For each holder, a heap of its groups' first positions. Stale entries are removed lazily."""
+        """For each holder, a heap of its groups, ordered by the position of each group's first available message.
+
+        Outdated items are removed only when they reach the top.
+        """
         self._idle: dict[Group, None] = {}
         """Owned groups without messages, oldest first."""
 
@@ -172,7 +182,10 @@ class Groups:
             self._offer(group)
 
     def taken(self, group: Group, consumer: Consumer, *, last: bool) -> None:
-        """Note that a message was acquired. One that closes the group (JMSXGroupSeq -1) ends the ownership."""
+        """Note that a consumer acquired a message of the group. It becomes the owner if the group has none.
+
+        ``last`` means that the message closes the group (JMSXGroupSeq -1), which leaves the group without an owner.
+        """
         group.held += 1
         group.session = consumer.session
         if group.owner is None:
@@ -208,7 +221,10 @@ class Groups:
         self._queue.wake_if_waiting()
 
     def _offer(self, group: Group) -> None:
-        """Make the group's first message findable by the consumers that may take it."""
+        """Push the group onto its holder's heap, so that the consumers that may take its first message find it.
+
+        Consumers with selectors do not use the heaps. Those that skipped the group and may now take it recheck it.
+        """
         if not group.is_open:
             return
         owner = group.owner
@@ -249,7 +265,10 @@ class Groups:
             del self.owned[consumer]
 
     def _mark_idle(self, group: Group) -> None:
-        """Handle a group that has become empty. It keeps its owner, up to the limit on idle groups."""
+        """Forget a group that has become empty, unless it has an owner.
+
+        At most `MAX_IDLE_GROUPS` empty groups are kept for their owners; beyond that, the oldest is forgotten.
+        """
         if group.owner is None:
             if self.by_id.get(group.id) is group:
                 del self.by_id[group.id]
@@ -293,7 +312,7 @@ class Groups:
         return None
 
     def _prune_session(self, session: object) -> None:
-        """Drop a session's stale heap entries, so that an ended session can be freed."""
+        """Drop outdated items from the top of a session's heap, so that they do not keep an ended session alive."""
         heap = self._heads.get(session)
         while heap and (heap[0][2].offered_to is not session or heap[0][2].offered != heap[0][0]):
             heappop(heap)

@@ -1,7 +1,8 @@
 """Extract what a queue needs from an incoming message: priority, expiry, delay, delivery count and group.
 
 Only the header, the annotations and single properties are decoded; the bytes are kept unchanged. The header and
-annotations are the message's *prefix*. One producer tends to repeat the same prefix, so results are cached by it.
+annotations are the message's *prefix*. One producer tends to repeat the same prefix, so the result for a prefix is
+cached.
 
 Separate functions read the address and subject for routing, and detect a truncated message.
 """
@@ -64,9 +65,12 @@ class MessageParser:
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._pattern: PrefixPattern | None = None
-        """The bytes that an earlier message had around its id and timestamps, and its priority."""
+        """The bytes that an earlier message had around its id and timestamps, together with that message's priority.
+
+        A message with the same bytes in those places has the same priority and no other delivery option.
+        """
         self._pattern_budget = PATTERN_COST
-        """Each message adds 1 and building a pattern costs ``PATTERN_COST``, which limits how often one is built."""
+        """Limits how often ``_pattern`` is rebuilt: each message adds 1, and a rebuild subtracts ``PATTERN_COST``."""
 
     def read(self, payload: bytes) -> int | Arrival:
         """Return a message's delivery options as an ``Arrival``, or just its priority if it has no other option."""
@@ -127,7 +131,10 @@ _ROUTING_KINDS: Final = {0: "topic", 1: "queue"}
 
 
 def address_of(payload: bytes) -> tuple[str | None, str | None]:
-    """Return the ``to`` address of a message and the kind of node that its annotations specify, if any."""
+    """Return the ``to`` address of a message and whether its annotations call that a ``"queue"`` or a ``"topic"``.
+
+    Either value is None if the message does not specify it.
+    """
     bare = _bare_offset(payload)
     annotations, _ = message_annotations_at(payload, split_header(payload)[1])
     to = property_at(payload, bare, TO)

@@ -28,7 +28,7 @@ class DispatchPause:
             queue.pauses += 1
 
     def lift(self) -> None:
-        """End the pause. Queues that requested a dispatch meanwhile get it in this step."""
+        """End the pause. A queue that requested a dispatch meanwhile gets it in this step, unless still paused."""
         queues, self._queues = self._queues, {}
         for queue in queues:
             queue.pauses -= 1

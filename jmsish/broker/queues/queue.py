@@ -5,8 +5,9 @@ dispatch. The broker works in *steps*, each of which processes all pending input
 queues. A disposition range or rollback is therefore requeued as a whole, and no consumer is offered the second of two
 requeued messages before the first.
 
-`entries` describes the levels, blocks and slots that hold the messages. A message is *barred* for a consumer that must
-not receive it, for example after the outcome undeliverable-here.
+Messages are held in *slots*, which are grouped into *blocks*, in one *level* per priority; see the `entries` module. A
+message's *history* holds its delivery counts, expiry and group, if it has any. A message is *barred* for a consumer
+that must not receive it, for example after the outcome undeliverable-here.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ class QueueHost(Protocol):
         """Start the job. Unfinished work continues in later steps."""
 
     def schedule(self, due: float, queue: Queue) -> None:
-        """Call the queue's timer method at time ``due``."""
+        """Call ``queue.on_timer`` at ``due``, in seconds since the epoch."""
 
     def expired(self, queue: Queue, entry: Entry) -> None:
         """Forward an expired, already removed entry to the expiry address, if there is one."""
@@ -76,7 +77,7 @@ class Producer(Protocol):
 
 
 EMPTY: Final[dict[Any, Any]] = {}
-"""Shared by queues without consumers or producers, to save memory. Never modified."""
+"""The ``consumers`` or ``producers`` of every queue that has none, shared to save memory. Never modified."""
 
 
 class Queue:
@@ -102,7 +103,7 @@ class Queue:
         self.levels: list[Level] = []
         self.depth = self.acquired = self.size = self.barred = self.pauses = 0
         self.restrictions = 0
-        """The number of barred or grouped messages plus the number of consumers with selectors.
+        """The number of available messages that are barred or grouped, plus the number of consumers with selectors.
 
         At 0, any consumer may take any message, so dispatch takes the fast path.
         """
@@ -112,11 +113,11 @@ class Queue:
         self.dirty = False
         """Whether the queue has been woken and still awaits its dispatch."""
         self.has_new_messages = False
-        """A message has become available, so idle consumers should look again."""
+        """Whether a message has become available, so that consumers that found none for themselves must look again."""
         self.handover_from: object = None
-        """While an exclusive queue changes consumer, the previous consumer's session.
+        """While an exclusive queue changes its active consumer, the session of the previous one; otherwise None.
 
-        A consumer in another session must wait until no message is acquired.
+        If the new consumer is in another session, it must wait until no message is acquired.
         """
         self.scan_budget = SCAN_BUDGET
         self.consumers: dict[int, Consumer] = EMPTY
@@ -152,7 +153,7 @@ class Queue:
         self.peer = peer
         self.change(self.settings)  # makes blocked producers recheck their destination
 
-    # --- overridden by queues with a store, whose entries can have an empty payload
+    # --- overridden if the broker has a store; there, an entry's payload is empty until the stored body is loaded
 
     @property
     def is_stored(self) -> bool:
@@ -165,13 +166,17 @@ class Queue:
         return self.size + self.depth * MESSAGE_OVERHEAD
 
     def definition_changed(self) -> None:
-        """Note a change to the queue's settings, redirect or subscription."""
+        """Record in the store that the queue's settings, redirect or subscription have changed."""
 
     def reroute_pending_sends(self) -> None:
         """Apply a changed redirect to the messages that are still being written to the store."""
 
     def record_rejection(self, entry: Entry, error: AmqpError | None) -> None:
-        """Store a rejection, because the broker may confirm it before the message reaches the dead-letter queue."""
+        """Record in the store that a receiver rejected a message.
+
+        The broker may confirm the rejection before the message reaches the dead-letter queue, so the rejection itself
+        must survive a restart.
+        """
 
     def peek(self, block: Block, index: int) -> bytes | None:
         """Return the bytes of a stored message, or None if they must be loaded first. Loading wakes the queue."""
@@ -335,7 +340,8 @@ class Queue:
             self.host.wake(self)
 
     def wake_idle(self) -> None:
-        """Request a dispatch that includes idle consumers."""
+        """Request a dispatch that also serves the *idle* consumers: those that last found no message they could take.
+        """
         self.has_new_messages = True
         if not self.dirty:
             self.dirty = True
@@ -384,7 +390,7 @@ class Queue:
         return entry
 
     def take_any(self) -> Entry | None:
-        """Acquire the first available message for removal, even if only some consumers may receive it."""
+        """Acquire the first available message in order to remove it, even if it is barred or grouped."""
         for level in self.levels:
             entry = self.take_from(level)
             if entry is not None:
@@ -392,7 +398,7 @@ class Queue:
         return None
 
     def take_from(self, level: Level) -> Entry | None:
-        """Acquire the first available message of one level for removal."""
+        """Acquire the first available message of one priority level in order to remove it."""
         if not self.restrictions:
             if not level.free:
                 return None
@@ -430,7 +436,10 @@ class Queue:
             self.wake_idle()
 
     def _requeue_with_history(self, entry: Entry, history: History) -> None:
-        """Requeue an entry, expire it, or start its redelivery delay, during which its group waits."""
+        """Requeue an entry, unless it has expired or must first wait for a redelivery delay.
+
+        During the delay, no other message of its group is delivered.
+        """
         group = history.group
         now = self.host.now() if history.expires or history.due else 0.0
         due, history.due = history.due, 0.0
@@ -516,7 +525,7 @@ class Queue:
         entry.payload = payload
 
     def unbar(self, entries: list[Entry], consumer: Consumer) -> None:
-        """Make temporarily barred messages available to a consumer again."""
+        """Let a consumer receive these messages again, after they were barred for it with ``Entry.bar``."""
         for entry in entries:
             history = entry.history
             if history is None or not history.barred:
@@ -553,7 +562,10 @@ class Queue:
         self.schedule = self.groups = None
 
     def messages(self, acquired: bool) -> Iterator[tuple[bytes, History | None]]:
-        """Yield the available messages in order. ``acquired`` adds those acquired or in a redelivery delay."""
+        """Yield the payload and history of each available message, in queue order.
+
+        With ``acquired``, also yield the messages that are acquired or in a redelivery delay.
+        """
         for level in self.levels:
             for number in sorted(level.blocks):
                 block = level.blocks[number]

@@ -19,7 +19,7 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.errors import IllegalStateError, InvalidDestinationError
 
 Mark = Mapping[int, tuple[int, int]]
-"""For each priority, the position of the next message: block number and index."""
+"""A queue's tail: for each priority, the block number and slot index that the next message to arrive will get."""
 _FRONT: Final = (0, 0)
 
 
@@ -57,7 +57,7 @@ class Redirects:
         second.reroute_pending_sends()
 
     def divert(self, queue: Queue, peer: Queue) -> None:
-        """Set up one direction of a redirect."""
+        """Set up one direction of a redirect: record the mark of ``queue``, and send its new messages to ``peer``."""
         self._marks[queue] = {level.priority: (level.tail.number, len(level.tail.slots)) for level in queue.levels}
         queue.redirect_to(peer)
 

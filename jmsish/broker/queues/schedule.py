@@ -34,7 +34,7 @@ class DeliverySchedule:
         """The number of enqueued messages that have an expiry time."""
 
     def __len__(self) -> int:
-        """Return the number of deadlines, including stale ones."""
+        """Return the number of deadlines, including those of messages that have already left the queue."""
         return len(self._delayed) + len(self._expiries)
 
     def delay(self, due: float, item: Entry | Arrival, history: History | None) -> None:
@@ -62,12 +62,15 @@ class DeliverySchedule:
     def on_timer(self, now: float) -> None:
         """Start processing everything that is due."""
         if now < self._next_due:
-            return  # a stale timer
+            return  # this timer was set for a deadline that has already been processed
         self._next_due = NEVER
         self.queue.host.start_job(_DueJob(self, now))
 
     def process_next(self, now: float) -> int:
-        """Process one due event. Return its cost, where a simple event counts as 1, or 0 if nothing is due."""
+        """Process one due event and return its cost against the job's budget, or 0 if nothing is due.
+
+        The cost is 1, or more for an expired message that has to be forwarded to an expiry address.
+        """
         queue, delayed, expiries = self.queue, self._delayed, self._expiries
         if delayed and delayed[0][0] <= now:
             item = heappop(delayed)[2]
@@ -111,7 +114,7 @@ class DeliverySchedule:
         self.queue.requeue(entry)
 
     def _reacquire(self, entry: Entry) -> None:
-        """Take an entry out of its redelivery delay."""
+        """End an entry's redelivery delay and mark it as acquired, so that the caller can requeue or remove it."""
         queue, history = self.queue, entry.history
         entry.state = ACQUIRED
         queue.acquired += 1

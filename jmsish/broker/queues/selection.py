@@ -2,6 +2,9 @@
 
 A consumer without a selector never scans messages meant for others. One with a selector must evaluate each message;
 :class:`Search` remembers its progress, so that a message is evaluated again only after being requeued.
+
+Messages are held in *slots*, which are grouped into *blocks*, in one *level* per priority; see the `entries` module. A
+message is *barred* for a consumer that must not receive it, for example after undeliverable-here.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ def take_for(queue: Queue, consumer: Consumer) -> Entry | None:
 
 
 def has_message_for(queue: Queue, consumer: Consumer) -> bool:
-    """Return whether a message may be available to this consumer."""
+    """Return whether this consumer could take a message now. An unfinished selector scan counts as yes."""
     if consumer.search is not None:
         return consumer.search.find() is not None or consumer.searching
     return (
@@ -61,7 +64,8 @@ def has_message_for(queue: Queue, consumer: Consumer) -> bool:
 def first_after(queue: Queue, position: Position) -> tuple[Position, bytes | None, History | None] | None:
     """Return the first available message at or after a position, for a browser.
 
-    The payload in the result is None while it is being loaded from the store.
+    The result is the message's position, payload and history. The payload is None while it is being loaded from the
+    store.
     """
     for level in queue.levels:
         if not level.available or -level.priority < position[0]:
@@ -80,7 +84,7 @@ def matches(selects: MessageFilter, payload: bytes, history: History | None) -> 
 
 
 def cost_of(consumer: Consumer, payload: bytes) -> int:
-    """Return the scan budget that evaluating this consumer's selector on a message uses."""
+    """Return how much of `SCAN_BUDGET` it takes to evaluate this consumer's selector on a message."""
     return consumer.weight + (len(payload) >> 12)
 
 
@@ -110,7 +114,7 @@ def _first_free(queue: Queue) -> Location | None:
 def _first_barred_for(queue: Queue, consumer: Consumer) -> Location | None:
     """Return the first message that is barred (undeliverable) for some consumers but not for this one.
 
-    The consumer's ``barred_from`` cursor avoids rescanning.
+    The search starts at ``consumer.barred_from`` and advances it, so that no message is examined twice.
     """
     for level in queue.levels:
         cursor = consumer.barred_from
@@ -132,8 +136,10 @@ def _first_barred_for(queue: Queue, consumer: Consumer) -> Location | None:
 class Search:
     """The scan state of a consumer with a selector.
 
-    ``_cursors`` holds the scan position for each priority. ``_recheck`` holds messages requeued behind a cursor.
-    ``_skipped`` holds, by group, matching messages that the consumer could not take because of their group.
+    ``_cursors`` holds the scan position for each priority. ``_recheck`` is a heap of the positions that the scan has
+    passed but must evaluate again, such as those of requeued messages. ``_skipped`` holds, by group, matching messages
+    that the consumer could not take because their group was reserved for another consumer or could not deliver at the
+    time.
     """
 
     __slots__ = ("_recheck", "_consumer", "_cursors", "_promoted", "_queue", "_selects", "_skipped")
@@ -146,10 +152,14 @@ class Search:
         self._recheck: list[Position] = []
         self._skipped: dict[Group, list[Position]] = {}
         self._promoted: dict[Position, Group] = {}
-        """The positions that are being rechecked because their group became available."""
+        """The positions that :meth:`promote` moved from ``_skipped`` to ``_recheck``, each with its group."""
 
     def find(self) -> Location | None:
-        """Return the first matching message, or None. If the budget ran out, set the consumer's ``searching`` flag."""
+        """Return the first matching message that the consumer may take, or None.
+
+        If the scan stopped early, because ``queue.scan_budget`` ran out or a stored body must be loaded first, the
+        result is None and ``consumer.searching`` is set.
+        """
         queue = self._queue
         self._consumer.searching = False
         for level in queue.levels:
@@ -207,7 +217,10 @@ class Search:
         return False
 
     def _is_eligible(self, position: Position, block: Block, index: int) -> bool:
-        """Evaluate one message. If its body must be loaded first, set the consumer's ``searching`` flag."""
+        """Return whether a message matches the selector and the consumer may take it.
+
+        If its body must be loaded from the store first, return False and set ``consumer.searching``.
+        """
         payload, history = _content(block, index)
         if not payload:
             stored = self._queue.peek(block, index)
@@ -255,7 +268,7 @@ class Search:
         heappush(skipped, position)
 
     def promote(self, group: Group) -> None:
-        """Recheck the first skipped message of a group that has become available to this consumer."""
+        """Schedule a group's first skipped message for rechecking, now that this consumer may take from the group."""
         skipped = self._skipped.get(group)
         while skipped:
             position = heappop(skipped)

@@ -43,7 +43,7 @@ class Settlement:
         self._numbers = count()
 
     def apply(self, consumer: Consumer, entry: Entry, outcome: DeliveryState) -> bool:
-        """Apply the receiver's outcome. Return False if the state is not terminal."""
+        """Apply the receiver's outcome. Return False and do nothing if ``outcome`` is not a terminal delivery state."""
         queue = consumer.queue
         outcome_type = type(outcome)
         if outcome_type is Accepted:
@@ -89,7 +89,8 @@ class Settlement:
     def take_dead(self, limit: int) -> list[tuple[Queue, Entry, str, AmqpError | str | None]]:
         """Take up to ``limit`` messages to dead-letter, in queue order.
 
-        A paused queue is skipped, because the job that paused it may mark more messages, which could belong first.
+        A queue whose dispatch is paused is skipped. The job that paused it may mark more messages for dead-lettering,
+        and those could be earlier in the queue.
         """
         taken: list[tuple[Queue, Entry, str, AmqpError | str | None]] = []
         if not self._dead:
@@ -140,7 +141,10 @@ class Settlement:
             queue.requeue(entry)
 
     def _fail(self, queue: Queue, entry: Entry, *, attempt: bool) -> None:
-        """Count a failed delivery. With ``attempt``, it also counts toward ``max_delivery_attempts``."""
+        """Increase a message's delivery count and requeue it.
+
+        With ``attempt``, the failure also counts toward ``max_delivery_attempts`` and can dead-letter the message.
+        """
         history = entry.ensure_history()
         history.count += 1
         queue.redelivered += 1

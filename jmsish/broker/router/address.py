@@ -139,7 +139,11 @@ class Address:
 
     # Hot path: runs for every small message.
     def direct_target(self, branch: Branch) -> Egress | None:
-        """Return a link that can take a complete message now without overtaking waiting messages."""
+        """Return an outgoing link that can send a complete message of ``branch`` at once, or None if it must wait.
+
+        The result is None while a dispatch is pending, so that the message cannot overtake waiting ones, and always for
+        a multicast address.
+        """
         if self._scheduled or self.is_multicast:
             return None
         nearest = self.receivers or branch.nearest or branch.nearest_links()
@@ -151,7 +155,7 @@ class Address:
     def dispatch(self, limit: int) -> int:
         """Dispatch up to ``limit`` messages, one per sender in turn, and return the count.
 
-        Remaining work is rescheduled behind the other addresses.
+        If the limit is reached, this address is scheduled again, behind the other addresses that wait for dispatch.
         """
         self._scheduled = False
         if self._wakes_all:
@@ -202,7 +206,11 @@ class Address:
         return True
 
     def _nearest_target(self, branch: Branch) -> list[Egress]:
-        """Choose round-robin among the nearest links that are ready. The result has at most one element."""
+        """Choose round-robin among the nearest outgoing links that can send now, and return a list of one or none.
+
+        The nearest links are those to local receivers or, without any, to the neighbouring routers with the fewest
+        hops.
+        """
         nearest = self.receivers or branch.nearest_links()
         self._round_robin += 1
         for index in range(len(nearest)):
@@ -214,7 +222,8 @@ class Address:
     def _multicast_targets(self, branch: Branch, message: ForwardedMessage) -> list[Egress]:
         """Return all multicast targets if every one can send or queue the message, and otherwise none.
 
-        A streamed message cannot be queued, so every target must be able to send it now.
+        A large message that is forwarded while it is still arriving (``message.incoming``) cannot be queued, so every
+        target must be able to send it now.
         """
         targets = [*self.receivers, *branch.links(nearest=False)]
         if message.incoming is None:

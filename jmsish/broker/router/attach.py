@@ -3,6 +3,8 @@
 A link whose address matches a *link route* is relayed to that route's broker. Other addresses are *mobile*: the router
 forwards their messages to wherever a receiver is attached. A permitted link to a mobile address is accepted even if
 there is no receiver yet.
+
+A *neighbour* is a directly connected router.
 """
 
 from __future__ import annotations
@@ -66,8 +68,9 @@ def _relay(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
 def _relay_lookup(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
     """Relay an attach without a source, with which a JMS client looks up a subscription by link name.
 
-    There is no address to select a link route. The attach goes to the broker to which the session's other links are
-    already relayed, with the fallbacks of `LinkRoutes.default_broker`. Return None if no single broker can be chosen.
+    There is no address to select a link route. The attach goes to the broker to which other links of the session, or
+    else of the connection, are already relayed, or else to the only broker that has link routes. Return None if no
+    single broker can be chosen.
     """
     broker_id = connection.node.link_routes.default_broker(connection, link)
     return None if broker_id is None else connection.node.link_routes.relay(connection, link, "", broker_id)

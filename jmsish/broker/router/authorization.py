@@ -27,7 +27,10 @@ def checks_user_id(connection: RouterLinkHost) -> bool:
 
 
 def check_user(connection: RouterLinkHost, delivery: Delivery) -> None:
-    """Reject a message with another user's id, or with misordered sections that could hide one."""
+    """Reject a message whose user-id is not the connection's user.
+
+    Also reject one whose sections are out of order, because a misplaced properties section would escape this check.
+    """
     user = read_field(delivery, USER_ID, "user-id")
     if user is not None and user != connection.permissions.user.encode():
         raise Rejection(UNAUTHORIZED_ACCESS, "the message's user-id does not match the authenticated user")

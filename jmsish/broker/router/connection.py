@@ -2,6 +2,8 @@
 
 Engine events are processed in frame order. Each link has an *endpoint*, the object that handles its events (see
 `LinkEndpoint`). It is stored in ``link.context``, and ``session.context`` lists the endpoints of a session.
+
+A *neighbour* is a directly connected router. A *link route* is an address prefix whose links are relayed to a broker.
 """
 
 from __future__ import annotations
@@ -60,9 +62,10 @@ if TYPE_CHECKING:
 
 
 FOREIGN_WINDOW: Final = 40
-"""Session window, in frames, for peers without jmsish's shared-window extension (`WindowShare` in the engine).
+"""The incoming session window, in frames, for peers that lack jmsish's shared-window extension.
 
-The window is small because it bounds how much of a large message the router buffers.
+The extension (`engine.native.window_sharing`) limits the frames of large messages separately. Without it, only the
+window bounds how much of a large message the router buffers, so the window must be small.
 """
 
 
@@ -88,6 +91,7 @@ class RouterConnection(BaseConnection):
         self.listener_role = listener_role
         """The role of the listener that accepted the connection. None permits any role."""
         self.connector = connector
+        """The connector that opened this outbound connection, or None for an inbound one."""
         self.transactions: dict[bytes, Transaction] = {}
         """Always empty: a client's transactions live at the broker of its link route."""
         self.max_unsettled = maxsize
@@ -120,7 +124,11 @@ class RouterConnection(BaseConnection):
 
     @property
     def max_message_size(self) -> int:
-        """The size limit in bytes, or 0 for none. Messages from an interior router have already been checked."""
+        """The size limit for incoming messages, in bytes, or 0 for none.
+
+        There is none if the peer is an interior router, because its messages were checked where they entered the
+        network.
+        """
         trusted = self.is_neighbour and (self.connector is not None or self.neighbour_role == INTER_ROUTER)
         return 0 if trusted else self.permissions.max_message_size
 
@@ -426,6 +434,7 @@ class RouterConnection(BaseConnection):
             self.force_rollback(session, AmqpError(CONNECTION_FORCED, text))
 
     def _is_client_side(self, session: EngineSession) -> bool:
+        """Return whether the session's peer is a client, or a router that relays a client's messages to a broker."""
         if not self.is_neighbour:
             return self.connector is None
         return any(isinstance(end, RelayIn) and end.is_near for end in session.context or ())
@@ -490,7 +499,7 @@ class RouterConnection(BaseConnection):
         elif isinstance(endpoint, ControlReceiver):
             endpoint.too_large()
         elif isinstance(endpoint, IncomingEndpoint) and isinstance(delivery.context, ForwardedMessage):
-            endpoint.aborted(delivery)  # Abort the forwarded copies now; the rejection may be sent later.
+            endpoint.aborted(delivery)  # Stop forwarding the message now; the rejection may be sent later.
         self._oversize.begun(self, link, delivery)
 
     def count_endpoints(self) -> tuple[int, int, int]:

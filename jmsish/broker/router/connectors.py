@@ -1,6 +1,7 @@
 """Outbound connections of a router, with reconnection and backoff.
 
-The router requests a connection attempt; the driver performs it and reports the result. States and events:
+The router requests a connection attempt; the driver performs it and reports the result. In this table, each row is a
+state, each column an event, and each cell the next state. A dash means that the event is ignored.
 
                due        dialled    failed     opened     lost       close
     DOWN       DIALLING   -          -          -          -          CLOSED
@@ -40,12 +41,18 @@ TRANSITIONS: Final[tuple[tuple[int | None, ...], ...]] = (
 )
 
 FIRST_DELAY: Final = 0.02
+"""Seconds before the first retry after a failed connection attempt. The delay doubles with each further failure."""
 RECONNECT_DELAY: Final = 0.3
-"""Seconds before reconnecting after a loss. It exceeds `ingress.LINGER`, so that messages in flight are released first.
+"""Seconds before reconnecting after a connection was lost.
+
+Senders keep their credit for `ingress.LINGER` seconds after the loss. This delay is longer, so that the messages they
+send meanwhile are released instead of being forwarded on the new connection.
 """
 MAX_DELAY: Final = 1.0
-"""Longest delay between attempts, in seconds. Delays have jitter, so that routers that all disconnected on detecting a
-loop do not recreate it simultaneously.
+"""The longest delay between connection attempts, in seconds.
+
+Each delay is shortened by a random amount. Otherwise, routers that all disconnected on detecting a loop would reconnect
+at the same moment and form the loop again.
 """
 
 

@@ -35,9 +35,12 @@ UPDATE_LIMIT: Final = 1 << 20
 KEY_LIMIT: Final = 2048
 """Maximum size of a key, in bytes."""
 KEYS_LIMIT: Final = 1_000_000
+"""Maximum number of keys that an interior router may advertise to this router."""
 EDGE_KEYS_LIMIT: Final = 10_000
-"""Maximum number of keys from one edge router. It is far below `KEYS_LIMIT`, the limit for an interior router, so that
-one edge cannot push its interior router over that limit.
+"""Maximum number of keys that an edge router may advertise to this router.
+
+An interior router passes the keys of its edge routers on to its other neighbours. This limit is far below `KEYS_LIMIT`,
+so that a single edge router cannot make it exceed `KEYS_LIMIT` there.
 """
 KEY_TYPES: Final = (ADDRESS, PREFIX, CONNECTOR, ROUTER, JOIN)
 
@@ -152,7 +155,7 @@ class ControlReceiver:
         link.flow(CREDIT)
 
     def delivered(self, delivery: Delivery) -> None:
-        """Apply an update. An invalid one closes the connection; reconnecting exchanges the whole table again."""
+        """Apply an update. An invalid one closes the connection; the next connection starts with the whole table."""
         try:
             update = decode_update(delivery.payload)
         except (DecodeError, ValueError) as error:

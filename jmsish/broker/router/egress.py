@@ -30,7 +30,7 @@ QUEUE_LIMIT = 250
 
 
 class MessageSource(Protocol):
-    """Supplies an outgoing link with messages."""
+    """Supplies an outgoing link with messages: an `Address`, a relayed link or the management node's responses."""
 
     @property
     def is_idle(self) -> bool:
@@ -57,6 +57,7 @@ class Egress:
         self.address = address
         self.is_local = is_local
         self.queue: deque[Copy] = deque()
+        """Copies that were assigned to this link but cannot be sent yet, for example for lack of credit."""
         self.branch: Branch | None = None
         """The branch that opened this link to a neighbour. None for a local receiver or a link route."""
         self.streaming: Copy | None = None
@@ -82,7 +83,7 @@ class Egress:
 
     @property
     def can_queue(self) -> bool:
-        """Whether the multicast queue has room."""
+        """Whether another copy of a multicast message may wait in ``queue``."""
         return len(self.queue) < QUEUE_LIMIT
 
     def _has_room(self) -> bool:
@@ -197,14 +198,15 @@ class Egress:
             self.link.detach(closed=closed)
             self.connection.start_grace_period(self)
             return
-        # A null target means that the neighbour rejected the link, so it has seen no message.
+        # An attach response without a target means that the neighbour rejected the link, so it has seen no message.
         rejection = error if self.link.remote_target is None else None
         self.stop(RELEASED if rejection is None else Rejected(rejection))
         self.link.detach(closed=closed)
         self.abandon_unsettled()
         self.connection.remove_egress(self.link)
         if self.link.delivery_count != self.link.initial_delivery_count:
-            # The branch opens a new link. This cannot loop forever, because each link carried at least one message.
+            # The branch may open a new link at once. That cannot become an endless cycle of attach and detach,
+            # because only a link that has carried a message is replaced in this way.
             branch.onward_detached(self)
         else:
             branch.onward_rejected(self, rejection)
@@ -217,7 +219,10 @@ class Egress:
         self.connection.schedule_output()
 
     def stop(self, unsent_state: DeliveryState = RELEASED) -> None:
-        """Stop sending, and return the messages that were not completely sent to their senders."""
+        """Stop sending, and return the messages that were not completely sent to their senders.
+
+        The copies still in ``queue`` get the outcome ``unsent_state``. Those already passed to the link are released.
+        """
         if self.stopped:
             return
         self.stopped = True

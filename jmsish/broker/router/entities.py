@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class RouterEntity(EntityType["RouterNode"]):
-    """The routers of the network. Remote routers have only a name and a hop count."""
+    """The routers of the network. For routers other than this one, only the name and hop count are known."""
 
     name = "router"
     attributes = (
@@ -58,7 +58,7 @@ class RouterEntity(EntityType["RouterNode"]):
 
 
 class JoinEntity(EntityType["RouterNode"]):
-    """The connections between routers, that is, the edges of the network's tree."""
+    """The connections between all routers of the network. ``dialler`` opened each, and ``dialled`` accepted it."""
 
     name = "join"
     attributes = ("name", "identity", "type", "role", "dialler", "dialled")
@@ -72,7 +72,7 @@ class JoinEntity(EntityType["RouterNode"]):
 
 
 class NeighbourEntity(EntityType["RouterNode"]):
-    """The neighbours of this router."""
+    """The routers that are directly connected to this one, or that it is reconnecting to."""
 
     name = "neighbour"
     attributes = (
@@ -131,7 +131,7 @@ class LinkRouteEntity(EntityType["RouterNode"]):
 
 
 class ConnectorEntity(EntityType["RouterNode"]):
-    """Outbound connectors. URLs are shown without passwords."""
+    """The connections that this router opens to other routers and brokers. URLs are shown without passwords."""
 
     name = "connector"
     attributes = ("name", "identity", "type", "url", "role", "up", "state", "error", "router", "connection")
@@ -153,7 +153,7 @@ class ConnectorEntity(EntityType["RouterNode"]):
 
 
 class RouterConnectionEntity(EntityType["RouterNode"]):
-    """Open connections, named by number. DELETE requires ``may_manage = true``."""
+    """Open connections, named by number. DELETE closes one, and requires ``may_manage = true`` in the policy."""
 
     name = "connection"
     operations = ("READ", "DELETE")

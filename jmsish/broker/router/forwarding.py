@@ -40,11 +40,11 @@ if TYPE_CHECKING:
 _EMPTY = memoryview(b"")
 
 TERMINAL = (Accepted, Rejected, Modified, Released)
-"""Terminal outcomes, in order of precedence for a multicast message."""
+"""The terminal outcomes. If a multicast message's receivers disagree, its sender gets the one listed first."""
 
 
 class Upstream(Protocol):
-    """The incoming side of a forwarded message."""
+    """The object that received a message from its sender, and through which outcomes are returned to that sender."""
 
     def relay_state(self, delivery: Delivery, state: DeliveryState | None, settled: bool) -> None:
         """Relay a delivery state to the sender."""
@@ -120,11 +120,13 @@ class ForwardedMessage:
         self.sender = sender
         self.delivery = delivery
         self.settled = delivery.remote_settled
+        """Whether the sender pre-settled the message."""
         self.copies: Sequence[Copy] = ()
         self.finished = False
         self.fully_sent = False
         """Whether all copies have been given the last chunk of a streamed message."""
         self.incoming: IncomingStream | None = None
+        """The received data of a streamed message, or None if the message arrived complete."""
         self._remainder = _EMPTY
         self._validator: SectionValidator | None = None
         delivery.context = self
@@ -157,7 +159,7 @@ class ForwardedMessage:
                 return
             for copy in copies:
                 if copy.stream is None or copy.stream.waiting:
-                    return  # The SENT event resumes forwarding.
+                    return  # `Egress.sent` calls this method again once the previous chunk is written.
                 if copy.egress.connection.is_full:
                     copy.egress.connection.after_output(self.pump)
                     return
@@ -329,11 +331,12 @@ class ForwardedMessage:
         self.copies = ()
         if self.delivery.complete:
             self.delivery.context = None
-        del self.delivery  # An incomplete delivery keeps its context, so that later frames find it finished.
+        # An incomplete delivery keeps this object as its context, so that its remaining frames see ``finished``.
+        del self.delivery
 
 
 def forget_copies(session: EngineSession) -> None:
-    """Discard the state of all messages sent on a link-route session that has ended."""
+    """Discard the messages that were forwarded on a session that has ended, without notifying their senders."""
     for delivery in session.outgoing.values():
         copy = delivery.context
         if isinstance(copy, Copy):
@@ -372,7 +375,11 @@ class DirectForward(Copy):
             self.state = state
 
     def lost(self) -> None:
-        """Release the message, or mark it as failed if the receiver may have seen it."""
+        """Settle the message with its sender, because the outgoing link was lost.
+
+        Unless the receiver already gave an outcome, the message counts as a failed delivery if the receiver may have
+        seen it, and is otherwise released.
+        """
         source = self.source
         if source is not None:
             has_outcome = isinstance(self.state, TERMINAL)

@@ -3,8 +3,9 @@
 Messages wait in memory, unsettled, until a receiver takes them. Link credit bounds their number, and is granted only
 while the address has a route.
 
-An incoming link has one `Branch` for each address that it sends to. A branch opens an *onward link* to each neighbour
-through which it forwards messages. A large message is *streamed*: forwarded while it is still arriving.
+An incoming link has one `Branch` for each address that it sends to. A branch opens an *onward link* to each *neighbour*
+(directly connected router) through which it forwards messages. A large message is *streamed*: forwarded while it is
+still arriving.
 """
 
 from __future__ import annotations
@@ -44,15 +45,20 @@ STREAM_THRESHOLD = 1 << 14
 LINGER = 0.2
 """Seconds for which a sender keeps its credit after a connection loss removed the route.
 
-An oversized message closes an edge router's connection to its interior router. Messages sent during this time are
-released, so a run of oversized messages does not close the new connection as well.
+An oversized message closes an edge router's connection to its interior router. If the sender has more such messages, it
+can send them with the credit it keeps, and they are released because there is no route. They therefore do not close the
+next connection as well.
 """
 RETRY_DELAY = 1.0
 """Seconds before retrying a neighbour that rejected a link, unless the route changes earlier."""
 IDLE_BRANCHES = 64
 """Number of idle addresses for which an anonymous link keeps its onward links open."""
 NO_CREDIT, OPEN, LINGERING = range(3)
-"""Credit states: no credit, a full window, or existing credit kept for `LINGER` seconds."""
+"""The credit states of an incoming link.
+
+``NO_CREDIT``: there is no route. ``OPEN``: credit is replenished as messages finish. ``LINGERING``: the route was lost,
+and the sender keeps its remaining credit for `LINGER` seconds.
+"""
 
 
 class Branch:
@@ -71,12 +77,15 @@ class Branch:
         self.nearest: list[Egress] | None = None
         """Cached links to the nearest neighbours. Cleared when the routes change."""
         self._suspended: dict[RouterLinkHost, DeliveryState] = {}
-        """Neighbours that recently rejected or ended the onward link, with the outcome to give to messages."""
+        """Neighbours that recently rejected or ended the onward link, and are not used until the next retry.
+
+        Each maps to the outcome that the sender gets for a message that has no other route.
+        """
         address.branches[self] = None
 
     @property
     def origin(self) -> RouterLinkHost | None:
-        """The neighbour that sends these messages. They are never routed back to it."""
+        """The neighbour that sends these messages, or None for a client. They are never routed back to it."""
         connection = self.ingress.connection
         return connection if connection.is_neighbour else None
 
@@ -133,7 +142,10 @@ class Branch:
         return [egress for egress in found if egress is not None]
 
     def onward_rejected(self, egress: Egress, error: AmqpError | None) -> None:
-        """Suspend the route through a neighbour that rejected the link, and return messages with no other route."""
+        """Stop using a neighbour that rejected the onward link, for `RETRY_DELAY` seconds.
+
+        If there is no other route, the waiting messages are rejected with ``error``, or released if it is None.
+        """
         neighbour = egress.connection
         if self.onward.get(neighbour) is egress:
             del self.onward[neighbour]
@@ -250,7 +262,7 @@ class Branch:
 
 
 class IncomingEndpoint:
-    """Base class of the links on which a router receives messages: for mobile addresses and for link routes."""
+    """Base class of the links on which a router receives messages: `Ingress` and, for link routes, `RelayIn`."""
 
     __slots__ = ("_checks_user_id", "connection", "ended", "link", "partial")
 
@@ -290,7 +302,7 @@ class IncomingEndpoint:
             message.settle()
 
     def aborted(self, delivery: Delivery) -> None:
-        """Abort the copies of a message that the sender aborted."""
+        """Abort the outgoing deliveries of a message that the sender aborted."""
         self.partial = None
         message = delivery.context
         if isinstance(message, ForwardedMessage) and not message.finished:
@@ -312,14 +324,15 @@ class Ingress(IncomingEndpoint):
         self.in_flight = 0
         self._credit = NO_CREDIT
         self._window = 2 * WINDOW if connection.is_neighbour else WINDOW
-        """The credit window.
+        """The most messages that may be in flight or covered by credit on this link.
 
-        A neighbour has at most `WINDOW` messages in flight, so with twice that it never waits for credit.
+        A neighbour's link carries the messages of one client link, so it has at most `WINDOW` in flight. With twice
+        that, it never waits for credit.
         """
         self._fixed_branch = None if address is None else Branch(self, address)
         """The only branch of a link that has an address."""
         self._unchecked_branch = None if self._checks_user_id else self._fixed_branch
-        """The fast path: ``_fixed_branch`` if messages need no user-id check, otherwise None."""
+        """``_fixed_branch`` if messages need no user-id check, otherwise None. It lets `delivered` skip `_route`."""
         self._branches: dict[str, Branch] = (
             {} if self._fixed_branch is None else {self._fixed_branch.address.name: self._fixed_branch}
         )
@@ -362,7 +375,7 @@ class Ingress(IncomingEndpoint):
         self.connection.schedule_output()
 
     def finished(self) -> None:
-        """Count one message as finished, and replenish the credit when half the window is free."""
+        """Count one message as no longer in flight, and replenish the credit when half of ``_window`` is unused."""
         self.in_flight -= 1
         link = self.link
         window = self._window
@@ -370,7 +383,7 @@ class Ingress(IncomingEndpoint):
             self._grant()
 
     def restore_credit(self) -> None:
-        """Restore the credit of a message that was not forwarded."""
+        """Let the sender regain the credit for a message that was not forwarded, and so never counted in flight."""
         self.in_flight += 1
         self.finished()
 
@@ -459,7 +472,7 @@ class Ingress(IncomingEndpoint):
     # --- cleanup
 
     def refuse_oversize(self, delivery: Delivery, error: AmqpError) -> None:
-        """Reject an oversized or malformed message, abort its copies and close the link."""
+        """Reject an oversized or malformed message, abort its outgoing deliveries and close the link."""
         self.aborted(delivery)
         if not (delivery.remote_settled or delivery.settled):  # a receiver's rejection may already have settled it
             delivery.link.session.disposition(delivery, Rejected(error), True)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class RouterContext(TimerService, Protocol):
-    """Address lookup, dispatch scheduling and timers."""
+    """The router as its links and addresses see it: address lookup, dispatch scheduling and timers."""
 
     router_id: str
     routing_table: RoutingTable[RouterLinkHost]

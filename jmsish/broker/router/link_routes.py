@@ -1,8 +1,9 @@
 """Link routes: address prefixes whose links are relayed to a broker.
 
-A router always advertises its prefixes, and advertises a connector (its connection to a broker) only while it is up. A
-link to a broker that is down is therefore rejected, instead of being treated as a link to a mobile address (one whose
-messages the routers forward themselves). The longest matching prefix wins, then the shortest route.
+A router always advertises its prefixes to the other routers, but advertises a connector (its connection to a broker)
+only while that is up. A link to a broker that is down is therefore rejected, instead of being treated as a link to a
+mobile address (one whose messages the routers forward themselves). If several link routes match an address, the longest
+prefix wins, then a reachable broker, then the fewest hops.
 
 A broker is identified by a *broker id*, ``router/connector``. The router that has the connector opens one broker
 connection per client connection and relays coordinator links over it, so each client has its own transactions.
@@ -72,9 +73,10 @@ class LinkRoutes:
     def __init__(self, node: RouterNode) -> None:
         self._node = node
         self._paths: dict[tuple[RouterLinkHost, str, str], RelayPath] = {}
-        """The onward connections, keyed by incoming connection, client and broker id.
+        """The paths that carry each client's links towards a broker, by incoming connection, client and broker id.
 
-        Including the incoming connection prevents a neighbour from using the path of another neighbour's client.
+        The client is given as ``router/connection number``. A neighbouring router supplies that value itself, so the
+        key includes the incoming connection to stop it from using the path of another neighbour's client.
         """
         self._relays: dict[EngineSession, dict[str, RelaySession]] = {}
         self._coordinators: dict[EngineSession, str] = {}
@@ -115,7 +117,8 @@ class LinkRoutes:
     def prefix_added(self, key: str) -> None:
         """Detach clients from mobile addresses that a new prefix covers.
 
-        New links go to the broker, so the existing ones would otherwise wait forever.
+        ``key`` is the prefix's routing table key. New links to those addresses are relayed to the broker, so an
+        existing link would otherwise wait forever for a sender or receiver.
         """
         prefix = key[1:].rpartition(SEPARATOR)[0]
         for name in [name for name in self._node.address_names() if name.startswith(prefix)]:
@@ -182,8 +185,9 @@ class LinkRoutes:
         """Return the broker id for a link that has no address, or None if no single broker can be chosen.
 
         The candidates are the brokers to which the session's other links are relayed, then those of the whole
-        connection, then those of all link routes. The first of these sets with exactly one broker decides. With
-        ``strict``, which coordinator links use, reaching a set with several brokers rejects the link.
+        connection, then those of all link routes. These sets are tried in order, and the first with exactly one broker
+        decides. A set with several brokers is skipped, or raises Rejection if ``strict`` is true, as it is for
+        coordinator links.
         """
         in_session = {broker_id for broker_id, each in self._relays.get(link.session, {}).items() if not each.ended}
         in_connection = {
@@ -204,7 +208,11 @@ class LinkRoutes:
         return None
 
     def _check_requested(self, connection: RouterConnection, broker_id: str, origin: str, address: str | None) -> None:
-        """Reject a neighbour's link if no link route covers it, or if an edge claims another router's client."""
+        """Check the route that a neighbouring router requested for a link that it relays.
+
+        Reject the link if no link route leads from its address to that broker, or if an edge router claims to relay it
+        for a client (``origin``) of another router.
+        """
         peer_router = connection.neighbour
         if peer_router is not None and peer_router.mode == EDGE and origin.partition("/")[0] != peer_router.id:
             raise Rejection(NOT_ALLOWED, f"client {origin!r} does not belong to edge router {peer_router.id!r}")

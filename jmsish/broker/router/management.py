@@ -1,8 +1,9 @@
 """The ``$management`` node of a router. Requests are never forwarded to other routers.
 
-A response goes to the link of the same connection that receives from ``$management`` and has ``reply-to`` as its
-target. Without such a link, the response is routed to ``reply-to`` like any message, or dropped if that address has no
-receiver. A request counts as in flight until its response is sent, so link credit bounds the buffered responses.
+A response is sent on the requesting connection if that has a link whose source is ``$management`` and whose target is
+the request's ``reply-to``. Without such a link, the response is routed to ``reply-to`` like any message, or dropped if
+that address has no receiver. The credit for a request is restored only once its response is sent, which bounds the
+number of buffered responses.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class RequestLink(Ingress):
-    """An incoming link for management requests. Like an anonymous link, it has credit regardless of routes."""
+    """An incoming link for management requests. It gets credit without waiting for a receiver to appear."""
 
     __slots__ = ()
 
@@ -98,7 +99,10 @@ def _reply(connection: RouterConnection, ingress: Ingress, reply_to: str, respon
 
 
 class ResponseUpstream:
-    """Stands in for the sender of a response. Responses are complete and pre-settled, so it only restores credit."""
+    """Takes the place of the incoming link (`forwarding.Upstream`) when a management response is forwarded.
+
+    Responses are complete and pre-settled, so its only task is to restore the request's credit afterwards.
+    """
 
     __slots__ = ("_ingress",)
 
@@ -137,7 +141,7 @@ class ResponseRoute:
 
     @property
     def is_idle(self) -> bool:
-        """Always true: responses wait only for credit."""
+        """Always true: responses wait only for credit, so a drain need not wait for a dispatch."""
         return True
 
     def wake(self) -> None:

@@ -49,21 +49,21 @@ if TYPE_CHECKING:
 MAX_FRAME_SIZE = 1 << 14
 """Largest frame, in bytes. It also limits a selector on a link route, because an attach must fit into one frame."""
 INCOMING_WINDOW = 1024
-"""Session window, in frames, for peers with the shared-window extension (all jmsish peers; see `WindowShare` in the
-engine).
+"""The incoming session window, in frames, for peers with the shared-window extension, as all jmsish peers have.
 
-Large messages may use only 384 KiB of it, which bounds the memory held for a stalled receiver.
+The extension (`engine.native.window_sharing`) lets large messages use only 384 KiB of the window, which bounds the
+memory held for a stalled receiver.
 """
 UNREAD_LIMIT = 1 << 16
 """A session window is not reopened while this many bytes of partly received messages wait to be forwarded."""
 HIGH_WATER = 1 << 18
 """The driver stops collecting a connection's output while this many bytes are waiting to be written."""
 MAX_REJECTION_REASONS = 1000
-"""Number of recent rejection reasons that are counted for log rate limiting."""
+"""How many distinct reasons for rejecting a peer `RouterNode.log_rejected_peer` keeps a count for."""
 MESSAGES_PER_STEP = 200
 """Waiting messages dispatched per step. It keeps a step to a few milliseconds, so that other work is not starved."""
 CHANNEL_MAX = 65535
-"""The protocol maximum, because each link between routers has its own session."""
+"""The highest channel number. It is the protocol's maximum, because each link between routers has its own session."""
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -99,7 +99,7 @@ class RouterNode:
         self.authentication = Authentication(config.authentication, config.users, authenticator)
         self.login_throttle = LoginThrottle()
         self.auth_steps: list[tuple[LoginConnection, DeferredStep]] = []
-        """Credential checks for the driver to run outside the lock."""
+        """Credential checks for the driver to run without holding the router's lock."""
         self.high_water = HIGH_WATER
         self.admission = Admission(config, self.denials)
         self._connections: dict[RouterConnection, None] = {}
@@ -125,7 +125,10 @@ class RouterNode:
         exposed: bool = False,
         role: str | None = None,
     ) -> RouterConnection:
-        """Create an inbound connection for a listener with ``role``. In-process peers may choose any role."""
+        """Create an inbound connection, whose peer must connect in the listener's ``role``.
+
+        Without a role, an in-process (``trusted``) peer may be a client or a router, and any other must be a client.
+        """
         sasl = self.authentication.create_sasl_server(
             trusted=trusted, identity=identity, certificate=certificate, exposed=exposed
         )
@@ -272,7 +275,7 @@ class RouterNode:
         self._waiters = waiting
 
     def estimated_blocks(self) -> int:
-        """Estimate the number of memory blocks that the router's state occupies."""
+        """Estimate how many blocks of Python's memory allocator the router's connections and links need."""
         return sum(connection.estimated_blocks() for connection in self._connections)
 
     def connections(self) -> list[ConnectionView]:

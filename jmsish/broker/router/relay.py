@@ -6,6 +6,9 @@ attach, detach, drain or echo is answered only after the other side has answered
 
 Ending a link or session ends its counterpart. The router invents no outcomes for the deliveries of a lost session: only
 the broker can decide them.
+
+A *link route* is an address prefix whose links are relayed to one broker, possibly through other routers. A large
+message is *streamed*: forwarded while it is still arriving.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ class RelayIn(IncomingEndpoint):
 
     @property
     def out(self) -> RelayOut | None:
-        """The sending endpoint, or None if it does not exist yet."""
+        """The endpoint that sends these messages on from the other side of the relay, or None until it exists."""
         if self._out is None:
             other = self.relay.other(self.link)
             end = None if other is None else other.context
@@ -142,7 +145,8 @@ class RelayIn(IncomingEndpoint):
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a message on the broker's behalf.
 
-        If the sender of a transactional message cannot receive the outcome, close the connection to prevent a commit.
+        If the sender cannot receive the outcome, for example because it pre-settled the message, close the link. If
+        such a message belongs to a transaction, close the connection instead, so that the rest cannot be committed.
         """
         if not delivery.complete:
             discard_stream(delivery)
@@ -298,8 +302,8 @@ class RelayOut(Egress):
     def has_pending_flow(self) -> bool:
         """Whether the receiver sent credit, drain or echo before the attach was answered.
 
-        Only then is an initial flow relayed, because brokers reject a subscription lookup (an attach without a source)
-        that is followed by a flow.
+        A flow frame is relayed right after the attach only if this is true. An unrequested one would break a
+        subscription lookup (an attach without a source), which brokers reject if a flow follows it.
         """
         link = self.link
         return link.credit > 0 or link.drain or link.echo_requested
@@ -329,7 +333,11 @@ RelayEnd = RelayIn | RelayOut
 
 
 ROUTE: Final = Symbol("jmsish-route")
-"""Attach property between routers: a list of broker id, origin, link name and container id."""
+"""The attach property with which a router tells the next one where a relayed link leads and whose it is.
+
+It is a list of the broker id (``router/connector``), the client's connection (``router/number``), the client's link
+name and its container id.
+"""
 
 
 class RelayPath:
@@ -469,6 +477,7 @@ class RelayLink:
         self.far: Link | None = None
         self.ended = False
         self.is_control = isinstance(near.remote_target, Coordinator)
+        """Whether the link leads to a transaction coordinator. It is unrelated to the routers' control links."""
         self._forwarding = False
         near.relays_echo = True
         self._create_endpoint(connection, near)
@@ -573,7 +582,7 @@ class RelayLink:
         return self.near.is_sender and self.near.remote_source is None
 
     def detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
-        """Relay a detach. The side that detached first is answered after the other side has answered."""
+        """Relay a detach. The peer that detached first gets its response only after the other peer has responded."""
         other = self.other(link)
         if link.local_closed or other is None or self.ended:
             self._finish_detach(link, closed, error)

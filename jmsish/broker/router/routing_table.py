@@ -20,7 +20,10 @@ PREFIX: Final = "L"
 CONNECTOR: Final = "C"
 ROUTER: Final = "R"
 JOIN: Final = "J"
-"""A pair of neighbours, advertised by the one that accepted the connection. Used only to display the topology."""
+"""The key type for a connection between two routers, which is used only to display the topology.
+
+The router that accepted the connection advertises the key.
+"""
 
 HOPS_LIMIT: Final = 1000
 """Hop counts from this value upwards are invalid."""
@@ -32,7 +35,7 @@ Neighbour = TypeVar("Neighbour")
 
 
 def join_key(role: str, dialler: str, dialled: str) -> str:
-    """Return the key for a pair of neighbours."""
+    """Return the key for the connection that the router ``dialler`` opened to the router ``dialled``."""
     return f"{JOIN}{role}{SEPARATOR}{dialler}{SEPARATOR}{dialled}"
 
 
@@ -45,7 +48,7 @@ class RoutingLoopError(Exception):
 
 
 class RoutingTable(Generic[Neighbour]):
-    """Local and learned keys, and the changes still to be advertised to each neighbour."""
+    """This router's own (*local*) keys, those *learned* from neighbours, and the changes still to be advertised."""
 
     def __init__(self, router: str) -> None:
         self.router = router
@@ -59,14 +62,14 @@ class RoutingTable(Generic[Neighbour]):
     # --- local keys
 
     def add_local(self, key: str) -> bool:
-        """Add a reference to a local key and return whether it is the first."""
+        """Count one more use of a local key, such as another receiver on an address. Return True for the first."""
         count = self._local[key] = self._local.get(key, 0) + 1
         if count == 1:
             self._changed(key)
         return count == 1
 
     def remove_local(self, key: str) -> bool:
-        """Remove a reference to a local key and return whether it was the last."""
+        """Undo one :meth:`add_local`. Return True if that was the key's last use, which removes it."""
         count = self._local[key] - 1
         if count:
             self._local[key] = count

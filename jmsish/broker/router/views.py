@@ -58,7 +58,7 @@ class NeighbourView:
 
 @dataclass(frozen=True, slots=True)
 class AddressView:
-    """The state at one router of a mobile address: one that is located wherever a receiver is attached."""
+    """One router's state for an address that is not link-routed, whose messages go straight to its receivers."""
 
     name: str
     multicast: bool
