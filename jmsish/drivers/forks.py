@@ -20,7 +20,7 @@ class ForkAware(Protocol):
 
 
 brokers: weakref.WeakSet[ForkAware] = weakref.WeakSet()
-"""Brokers, their drivers and their reactors."""
+"""The broker-side objects to disable after a fork: brokers, their drivers and their I/O loops."""
 
 clients: weakref.WeakSet[ForkAware] = weakref.WeakSet()
 """Client drivers. They are disabled last, because closing a ``vm://`` pipe would run a broker that is still enabled."""
@@ -29,7 +29,8 @@ clients: weakref.WeakSet[ForkAware] = weakref.WeakSet()
 def _disown_all() -> None:
     probe = logging.Logger("probe")  # logging.disable has no public getter
     before = max((level for level in range(logging.CRITICAL + 1) if not probe.isEnabledFor(level)), default=0)
-    # Records about lost connections would be misleading, and a parent thread may have left stderr locked.
+    # Log nothing meanwhile: records about lost connections would be misleading, and a parent thread may have left
+    # stderr locked.
     logging.disable(logging.CRITICAL)
     try:
         for owner in (*brokers, *clients):

@@ -34,11 +34,11 @@ FLUSH_TIMEOUT = 5.0
 
 
 FORK_TIMEOUT = 1.0
-"""The same limit before a fork."""
+"""Seconds that a fork waits for queued frames to be logged, and then again for logging to pause."""
 
 
 _traces: weakref.WeakSet[_Trace] = weakref.WeakSet()
-"""Includes ended traces, because a connection keeps the trace it started with."""
+"""Every trace that the fork hooks must handle. One stays in use after ``end`` while its connections are open."""
 
 
 class _Trace:
@@ -123,7 +123,7 @@ class _Trace:
             self._log_lock.release()
 
     def shut_down(self, timeout: float) -> None:
-        """Flush, and block further logging.
+        """Flush, and block further logging. Called at exit.
 
         A daemon thread stopped in the middle of a write would leave the stream locked during interpreter shutdown.
         """

@@ -26,7 +26,7 @@ class ServerConnection(Protocol):
 
     @property
     def is_busy(self) -> bool:
-        """Whether input is on hold behind a long-running job. The driver should pass no more."""
+        """Whether input must wait until a long-running broker job ends. Meanwhile the driver should pass no more."""
 
     @property
     def unsent(self) -> int:
@@ -49,7 +49,7 @@ class Login(Protocol):
 
     @property
     def host_key(self) -> str:
-        """The peer's host, used to share the worker threads fairly."""
+        """The peer's host. Hosts take turns at the worker threads that run slow authentication steps."""
 
     def resume(self, answer: bytes | Verdict) -> None: ...
 
@@ -58,13 +58,13 @@ class BrokerCore(Protocol):
     """A sans-I/O broker. All access requires the broker lock."""
 
     auth_steps: list[tuple[Any, DeferredStep]]
-    """Authentication steps, with their connections, that the driver must run outside the lock."""
+    """``(connection, step)`` pairs: slow authentication work that the driver must run outside the broker lock."""
 
     dials: list[Any]
-    """Requests for outbound connections."""
+    """A router's requests for outbound connections, which the driver must remove from this list and carry out."""
 
     high_water: int
-    """Unread bytes in an outlet above which the driver pauses it."""
+    """The driver stops collecting a connection's output while more than this many bytes of it wait to be read."""
 
     def accept(
         self,
@@ -138,7 +138,7 @@ class ClientCore(Protocol):
 
     @property
     def close_requested(self) -> Any:
-        """The future that ``reconnect`` yields to pause between attempts."""
+        """A future that completes on close. ``reconnect`` pauses between attempts by waiting for it with a deadline."""
 
     @property
     def output_size(self) -> int:
@@ -170,4 +170,7 @@ class ClientCore(Protocol):
     def reconnect(self) -> Steps[None]: ...
 
     def start_engine(self, target: ConnectionTarget, create_engine: Callable[[str], Engine]) -> None:
-        """Continue on a new transport to ``target``. ``create_engine`` takes a container id, which may be empty."""
+        """Start a new protocol engine after the driver has connected to ``target``.
+
+        ``create_engine`` takes the container ID, or an empty string to generate one.
+        """

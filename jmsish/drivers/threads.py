@@ -14,7 +14,10 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 SPIN_SECONDS = 40e-6 if (os.cpu_count() or 1) > 1 else 0.0
-"""Roughly the cost of sleeping and being woken. With one CPU, spinning would only keep the peer from running."""
+"""Seconds that ``SpinWait`` polls: roughly the cost of sleeping and being woken.
+
+With one CPU it is 0, because spinning would only keep the peer from running.
+"""
 
 RETRY_INTERVAL = 16
 

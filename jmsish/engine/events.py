@@ -1,4 +1,8 @@
-"""Engine events: tuples of an event type and its arguments, reported in frame order."""
+"""Engine events: tuples of an event type and its arguments, reported in frame order.
+
+Each type's docstring starts with the arguments that follow the type in the tuple. A *stream* is a delivery that is read
+or written in parts, instead of as one complete message.
+"""
 
 from __future__ import annotations
 
@@ -19,33 +23,39 @@ ATTACHED = 4
 DETACHED = 5
 """``link, closed, error``. The peer detached the link, or the engine did after a protocol error."""
 FLOWED = 6
-"""``link, properties``. A flow arrived. The properties are its own; the link may already reflect a later flow."""
+"""``link, properties``. A flow frame with these properties arrived. The link may already reflect a later flow."""
 DELIVERED = 7
 """``link, delivery``. A complete message arrived."""
 ABORTED = 8
 """``link, delivery``. The sender aborted an incoming delivery."""
 DISPOSED = 9
-"""``session, deliveries, state, settled, sender_role``. A disposition for unsettled deliveries arrived."""
+"""``session, deliveries, state, settled, sender_role``. A disposition for unsettled deliveries arrived.
+
+``sender_role`` is true if the peer is the sender of those deliveries.
+"""
 FAILED = 10
 """``error``. The connection failed. This is the last event."""
 AUTHENTICATED = 11
-"""``identity, mechanism``. A server's SASL exchange succeeded."""
+"""``identity, mechanism``. On a server, the client has authenticated with SASL."""
 OVERSIZE = 12
 """``link, delivery``. A delivery exceeded the link's max-message-size. Its data is discarded."""
 OVERSIZE_ENDED = 13
-"""``link, delivery``. A later frame completed an oversize delivery, or reached the discard limit."""
+"""``link, delivery``. After OVERSIZE, the last frame arrived or the discarded bytes passed ``discard_limit``."""
 PARTIAL = 14
-"""``link, delivery``. An incomplete delivery passed the link's streaming threshold."""
+"""``link, delivery``. An incomplete delivery grew beyond ``link.stream_threshold`` bytes, so it can be streamed."""
 ARRIVED = 15
 """``link, delivery``. An incoming stream received its last frame, or a frame that its reader was waiting for."""
 SENT = 16
-"""``link, delivery``. The queued part of an outgoing stream was written."""
+"""``link, delivery``. The queued part of an outgoing stream was written, so the next part can be supplied."""
 SASL_DEFERRED = 17
-"""``step``. Call ``step()`` without holding a lock, and pass its result to ``engine.resume_sasl``."""
+"""``step``. Authentication needs slow work. Call ``step()`` without a lock; pass the result to ``resume_sasl``."""
 SASL_DECIDED = 18
 """``verdict``. Authentication has finished. ``engine.resume_sasl(verdict)`` notifies the peer, now or later."""
 MISSED = 19
-"""``session, where, state``. Transactional work was discarded on the closed link or session described by ``where``."""
+"""``session, where, state``. A transactional transfer or disposition was discarded, so its transaction must not commit.
+
+``where`` is text that names the closed or failed link or session, and ``state`` identifies the transaction.
+"""
 
 NAMES = (
     "OPENED", "CLOSED", "BEGUN", "ENDED", "ATTACHED", "DETACHED", "FLOWED", "DELIVERED", "ABORTED", "DISPOSED",

@@ -8,7 +8,10 @@ from sys import maxsize
 __all__ = ["DEFAULT_LIMITS", "MIN_IDLE_TIMEOUT", "Limits"]
 
 MIN_IDLE_TIMEOUT = 100
-"""Milliseconds. A shorter timeout would demand more than twenty heartbeats a second."""
+"""Shortest idle timeout that a peer may request, in milliseconds.
+
+A shorter one would demand more than twenty heartbeats a second.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -16,8 +19,9 @@ class Limits:
     """Per-connection limits. Exceeding one closes the connection with ``amqp:resource-limit-exceeded``."""
 
     frame_timeout: float | None = 60.0
-    """Seconds to complete a frame, enough for 128 KiB at 2.2 KiB/s. Without it, a peer could evade the idle timeout
-    by trickling bytes.
+    """Seconds that the peer has to finish sending a frame, enough for 128 KiB at 2.2 KiB/s.
+
+    Without this limit, a peer could evade the idle timeout by trickling bytes.
     """
     max_links: int = 20_000
     """Links attached by the peer, including refused ones that it has not detached. Each uses about 2 KiB."""
@@ -28,7 +32,7 @@ class Limits:
     """Total bytes of incomplete messages, excluding the largest; 0 means unlimited."""
 
     disposition_batch: int = maxsize
-    """Deliveries per DISPOSED event. A larger range is not an error; it is reported in batches."""
+    """Most deliveries per DISPOSED event. A disposition that covers more is not an error; it becomes several events."""
 
 
 DEFAULT_LIMITS = Limits()

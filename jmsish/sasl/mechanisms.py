@@ -8,7 +8,10 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
 CONTROL_CHARACTERS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
-"""Characters forbidden in any identity. They could truncate the name elsewhere, or forge log and terminal output."""
+"""Characters forbidden in any identity.
+
+They could make other software truncate the name, or forge log and terminal output.
+"""
 
 AUTH_FAILED, SYSTEM_ERROR, TEMPORARY_ERROR = 1, 2, 4
 """The SASL failure codes ``auth``, ``sys`` and ``sys-temp`` (Part 5, 5.3.3)."""
@@ -38,7 +41,7 @@ class ClientMechanism:
     sends_secret = False
     """Whether the password or token is sent as is, and so needs TLS."""
     failure_detail = ""
-    """The reason for a rejection, if the server gave one before the outcome."""
+    """The reason for a rejection, if the server gave one in a challenge before its sasl-outcome frame."""
 
     def __init__(self, credentials: Credentials) -> None:
         self.credentials = credentials
@@ -57,7 +60,7 @@ class ClientMechanism:
         return self.start()
 
     def finish(self, additional: bytes | None) -> None:
-        """Handle a successful outcome. Raise ProtocolError if the server failed to authenticate itself."""
+        """Check the additional data of a successful outcome. Raise ProtocolError if it fails to verify the server."""
 
 
 class ExternalClient(ClientMechanism):
@@ -111,7 +114,7 @@ class Verdict:
     additional: bytes | None = field(default=None, repr=False)
     """Additional data for a successful outcome, such as the SCRAM server signature."""
     error_challenge: bytes | None = field(default=None, repr=False)
-    """A final challenge that explains a rejection. Its response is ignored (RFC 7628, 3.2.3)."""
+    """A final challenge that explains a rejection. The client's response is ignored (RFC 7628, 3.2.3)."""
     code: int = AUTH_FAILED
     """The SASL code of a rejection."""
     reason: str = "the credentials were refused"
@@ -142,7 +145,10 @@ class ServerMechanism:
         self.authenticate = authenticate
 
     def step(self, response: bytes | None) -> StepResult:
-        """Return a challenge, verdict or deferred step. ``response`` is None if the client sent no initial one."""
+        """Handle the client's response and return a challenge, verdict or deferred step.
+
+        ``response`` is None if the client sent no initial response.
+        """
         raise NotImplementedError
 
 

@@ -68,8 +68,8 @@ class SaslClient:
     Args:
         mechanisms: Allowed mechanisms, in order of preference. Unknown names are ignored.
         exposed: The connection can be overheard, so mechanisms that send the secret are not used.
-        uses_cbs: A token will be sent to ``$cbs`` later, so an exposed connection fails immediately.
-        layered: The connection runs over TLS or WebSocket.
+        uses_cbs: A token will be sent to the ``$cbs`` node after SASL, so ``choose`` fails if ``exposed`` is set.
+        layered: The connection runs over TLS or WebSocket, so handshake errors do not suggest trying TLS.
 
     Raises:
         ValueError: None of ``mechanisms`` is supported.
@@ -180,12 +180,12 @@ class SaslServer:
 
     Args:
         authenticate: Verifies PLAIN, ANONYMOUS and EXTERNAL.
-        token: Verifies the initial response of any other mechanism. Called without a lock.
+        token: Verifies the initial response of other mechanisms, such as OAUTHBEARER. Called without a lock.
         token_plain: Use ``token`` for PLAIN too.
         scram: Looks up a user's SCRAM key.
-        prepare: Derives SCRAM keys that are not available yet.
+        prepare: Returns a slow function that derives the missing SCRAM keys, or None if none are missing.
         allow_no_sasl: Accept clients that skip SASL.
-        defer_verdict: Report each verdict to the engine's owner, which decides when to send it.
+        defer_verdict: Report verdicts as ``SASL_DECIDED`` events, so that the broker decides when to send them.
     """
 
     def __init__(

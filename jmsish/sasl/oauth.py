@@ -32,7 +32,7 @@ _MAX_STATUS_LENGTH = 80
 
 
 def check_token(token: object) -> str:
-    """Validate and return a token. The TypeError or ValueError never includes it."""
+    """Validate and return a token. The TypeError or ValueError for an invalid one never includes the token."""
     if not isinstance(token, str):
         raise TypeError(f"the token must be a str, not {type(token).__name__}")
     if not _TOKEN.fullmatch(token):
@@ -62,7 +62,7 @@ def read_bearer(mechanism: str, response: bytes | None) -> Bearer:
         The user name and token.
 
     Raises:
-        ValueError: The response is malformed. The message never includes it.
+        ValueError: The response is malformed. The error text never includes the response.
     """
     error = ValueError(f"malformed {mechanism} response")
     try:

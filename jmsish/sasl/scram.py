@@ -18,17 +18,17 @@ from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
 from jmsish.sasl.mechanisms import ClientMechanism, Credentials, ServerMechanism, StepResult, Verdict
 
 SCRAM_MECHANISMS: Final = {"SCRAM-SHA-512": 64, "SCRAM-SHA-256": 32}
-"""Key length in bytes by mechanism, strongest first."""
+"""The supported mechanisms, strongest first, each with its key length in bytes."""
 
 DEFAULT_ITERATIONS: Final = 4096
-"""The minimum in RFC 7677. Precomputed keys may use more."""
+"""Hash iterations for deriving a key: the minimum in RFC 7677. Precomputed keys may use more."""
 MAX_ITERATIONS: Final = 1_000_000
-"""The most that a server may request. This already blocks the client's event loop for about a second."""
+"""Most hash iterations that a server may request. A million block the client's event loop for about a second."""
 MIN_SALT_SIZE: Final = 12
 MAX_TEXT_LENGTH: Final = 512
-"""Characters in a user name or password. SASLprep can expand each to eighteen."""
+"""Most characters in a user name or password. SASLprep normalisation can expand one character to eighteen."""
 MAX_MESSAGE_SIZE: Final = 2048
-"""Bytes in a client message."""
+"""Largest SCRAM message that the server accepts from a client, in bytes."""
 
 
 def normalise(name: str) -> str | None:
@@ -100,7 +100,7 @@ class ScramKey:
 
 
 class _ScramClient(ClientMechanism):
-    """Sends the user name, answers the salt with a proof, and verifies the server's signature."""
+    """Sends the user name, then a proof that it knows the password, and verifies the server's signature."""
 
     def __init__(self, credentials: Credentials) -> None:
         super().__init__(credentials)

@@ -10,7 +10,10 @@ from importlib.util import find_spec
 from typing import Generic, Protocol, TypeVar
 
 DESCRIPTOR_TARGET = 1 << 16
-"""More descriptors than a broker needs. Some systems report an infinite hard limit but grant only tens of thousands."""
+"""The file descriptor limit to request, which is more than a broker needs.
+
+The hard limit is no guide: some systems report it as infinite but grant only tens of thousands.
+"""
 
 
 def raise_descriptor_limit(requested: int = DESCRIPTOR_TARGET) -> int:
@@ -33,7 +36,10 @@ def raise_descriptor_limit(requested: int = DESCRIPTOR_TARGET) -> int:
 
 
 _POLL_INTERVAL = 64
-"""Pending connections served before polling again for other hosts. Polling 2,000 sockets takes about 1 ms."""
+"""Most pending connections to serve before polling again, so that hosts that became ready meanwhile get a turn.
+
+Polling after every connection would cost too much: about 1 ms for 2,000 sockets.
+"""
 
 
 class Selectable(Protocol):
@@ -73,7 +79,7 @@ class PrioritySelector:
         self._main = selectors.DefaultSelector()
         self._pending = selectors.DefaultSelector()
         self._ready: dict[str, dict[PendingSocket, int]] = {}  # by host, in serving order
-        self._served = 0  # since the last poll
+        self._served = 0  # pending connections served since the last poll
         if hasattr(self._pending, "fileno"):
             self._main.register(self._pending, selectors.EVENT_READ, self)
         else:
@@ -96,7 +102,7 @@ class PrioritySelector:
             mask = connections.pop(connection)
             if connections:
                 ready[host] = connections
-            if self._selector_of(connection) is self._pending:  # not closed or promoted in the meantime
+            if self._selector_of(connection) is self._pending:  # neither closed nor opened since the poll
                 self._served += 1
                 yield connection, mask
 
@@ -106,7 +112,11 @@ class PrioritySelector:
             self._ready.setdefault(key.data.host, {}).setdefault(key.data, mask)
 
     def watch(self, selectable: Selectable, events: int, *, pending: bool) -> None:
-        """Set the events to wait for; 0 unregisters. ``pending`` applies only to a new registration."""
+        """Set the events to wait for; 0 unregisters.
+
+        ``pending`` puts the socket in the selector for pending connections. It is ignored if the socket is already
+        registered.
+        """
         selector = self._selector_of(selectable)
         if selector is None:
             if events:
@@ -143,8 +153,9 @@ MAX_PENDING_PER_HOST = 2048
 class PendingConnections(Generic[G]):
     """Bounds the number of pending connections, in total and per host. A limit of 0 means unlimited.
 
-    At the per-host limit, the new connection is rejected. At the total limit, it replaces the oldest connection of
-    the busiest host. Real clients open within milliseconds, so a flood mostly evicts its own connections.
+    At the per-host limit, the new connection is rejected. At the total limit, it replaces the oldest connection of the
+    host with the most pending connections. Real clients open within milliseconds, so a flood mostly evicts its own
+    connections.
     """
 
     def __init__(self, limit: int = MAX_PENDING, limit_per_host: int = MAX_PENDING_PER_HOST) -> None:

@@ -19,15 +19,18 @@ _MAX_WAIT = 86400.0
 class Alarm:
     """Calls a weakly held bound method at a deadline, in a daemon thread started on first use.
 
-    The callback runs with no lock held, so ``set`` is safe under any lock. Methods enter the lock rather than the
-    condition, because an interrupt inside ``Condition.__enter__`` could leak it.
+    The callback runs with no lock held, so ``set`` is safe under any lock. Methods use ``with self._lock`` rather than
+    ``with self._changed``, because a ``KeyboardInterrupt`` inside ``Condition.__enter__`` could leave the lock held.
     """
 
     def __init__(self, callback: Callable[[], None], name: str) -> None:
-        self.at = float("inf")  # time.monotonic seconds; the owner, which alone lowers it, may read it without the lock
+        # The deadline, in time.monotonic seconds. Only the alarm's owner moves it earlier, so the owner may read it
+        # without the lock.
+        self.at = float("inf")
         self._callback = weakref.WeakMethod(callback)
         self._name = name
-        # Re-entrant, because garbage collection may run the owner's finalizer, and so `stop`, under this lock.
+        # Re-entrant, because garbage collection may run the owner's finalizer, which calls `stop`, in a thread that
+        # already holds this lock.
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
         self._thread: threading.Thread | None = None
@@ -45,7 +48,7 @@ class Alarm:
             wake()
 
     def take_due(self) -> bool:
-        """Clear the deadline and return True if it has passed."""
+        """Return whether the deadline has passed, and clear it if so."""
         if self.at > monotonic():
             return False
         with self._lock:

@@ -1,7 +1,8 @@
 """In-memory connections between two brokers in the same process.
 
 Feeding one broker produces output for the other, and so on. To keep this exchange from recursing, each thread queues
-the transfers it triggers and runs them in a loop.
+the transfers it triggers and runs them in a loop. A *transfer* here passes one broker's buffered output to the other;
+it is not an AMQP transfer frame.
 """
 
 from __future__ import annotations
@@ -56,10 +57,10 @@ class BridgeEnd:
         self._source: tuple[BrokerDriver, ConnectionEntry] | None = None
         self._chunks: deque[bytes] = deque()
         self._ended = False
-        self._transfer_lock = threading.Lock()  # keeps the bytes in order
+        self._transfer_lock = threading.Lock()  # one thread transfers at a time, which keeps the bytes in order
 
     def join(self, source: tuple[BrokerDriver, ConnectionEntry], entry: ConnectionEntry) -> None:
-        """Attach the source and target connections, once both exist."""
+        """Set the source's driver and connection and the target's connection, ``entry``, and start passing data."""
         self._source, self._target = source, entry
         self.wake()
 
@@ -89,7 +90,10 @@ class BridgeEnd:
             trampoline.running = False
 
     def _transfer(self, pump: Callable[[BrokerDriver], None]) -> None:
-        """Pass buffered data to the target. If another thread is doing so, it checks again when it finishes."""
+        """Pass buffered data to the target, and use ``pump`` to have both brokers process it.
+
+        If another thread is already transferring, leave the data to that thread, which checks again when it finishes.
+        """
         moved = False
         while (self._chunks or self._ended) and self._target is not None and self._transfer_lock.acquire(False):
             try:
@@ -105,11 +109,12 @@ class BridgeEnd:
         entry = self._target
         if entry is None:
             return False
-        ended = self._ended  # read first, because no data follows the end
+        ended = self._ended  # read before taking the chunks, so that the end cannot overtake the final data
         data = b"".join([self._chunks.popleft() for _ in range(len(self._chunks))])
         if data:
             self.consumed += len(data)
-            # Write `consumed`, then read `paused`. The driver does the reverse, so no resume is missed.
+            # Tell the source's driver to resume output that it paused because too much was unread. This thread writes
+            # `consumed` and then reads `paused`; the driver does the reverse, so one sees the other's change.
             if self.paused and self._source is not None and self.delivered - self.consumed <= LOW_WATER:
                 driver, source = self._source
                 driver.enqueue(source, None)

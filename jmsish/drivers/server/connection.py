@@ -26,7 +26,8 @@ CHUNK_SIZE = 1 << 18
 # sends a reset, which could discard the final frames before the peer reads them.
 LINGER = 1.0
 
-# Minimum seconds between direct writes to one connection by threads other than the I/O thread.
+# A thread other than the I/O thread writes to a socket itself only if the last direct write was this many seconds ago.
+# Otherwise it leaves the write to the I/O thread, which combines several.
 MIN_WRITE_INTERVAL = 0.0005
 
 # Default seconds allowed for the TLS and WebSocket handshakes.
@@ -43,7 +44,7 @@ class Reactor(Protocol):
     buffer: memoryview
     layer_reads: RoundRobin
     stall_timeout: float
-    """In seconds; 0 disables the timeout."""
+    """Seconds after which a peer that reads nothing is disconnected; 0 disables the timeout."""
 
     def post(self, action: Callable[[], None]) -> None:
         """Run ``action`` in the I/O thread's next iteration."""
@@ -65,7 +66,9 @@ class Reactor(Protocol):
 
 
 class SocketOutlet:
-    """An ``Outlet`` for a socket. The I/O thread reads; the thread that ran the broker writes.
+    """Serves one socket: passes its input to the broker's driver and, as an ``Outlet``, writes the broker's output.
+
+    The I/O thread reads the socket. Whichever thread ran the broker and produced the output writes it.
 
     Writers queue their data, try the write lock, and check the queue again after releasing it. A response therefore
     leaves without a thread switch. The I/O thread takes over when the socket is full, and batches rapid writes from
@@ -113,16 +116,17 @@ class SocketOutlet:
         self._entry: ConnectionEntry | None = None
         self._pending: deque[bytes] = deque()
         self._unsent: bytes | memoryview = b""  # remainder of a partial write
-        self._write_lock = threading.Lock()  # a leaf lock, held only over non-blocking sends
+        self._write_lock = threading.Lock()  # held only over non-blocking sends
         self._blocked = False  # the socket is full
         self._ended = False  # the broker will produce no more output
         self._finished = False  # all output is written and the write side is shut down
-        self._reading_paused = False  # until the input backlog has been processed
+        self._reading_paused = False  # set until the driver has processed the input already read (the backlog)
         self._eof = False
         self._broken = False  # the socket has failed
         self._closed = False
         self._awaiting_open = True
         self._stall_timer_set = False
+        # Total bytes written. The stall and linger timers compare it to see whether the peer is still reading.
         self._progress = 0
         self._last_write = 0.0  # time of the last direct write
         self._posted = False  # a flush is queued in the I/O thread
@@ -191,7 +195,7 @@ class SocketOutlet:
     def flush(self) -> None:
         """Write queued output, unless another thread is writing or the socket is full."""
         while self._has_output() and not self._blocked:
-            taken: list[bool] = []  # see NON_BLOCKING
+            taken: list[bool] = []  # records the result of acquire even if Ctrl-C arrives; see NON_BLOCKING
             try:
                 taken.extend(map(self._write_lock.acquire, NON_BLOCKING))
                 if not taken[0]:
@@ -212,7 +216,7 @@ class SocketOutlet:
     def _write(self) -> None:
         try:
             while True:
-                ended = self._ended  # read first, because no data follows the end
+                ended = self._ended  # read before taking the output, so that the end cannot overtake the final data
                 if not (self._unsent or self._prepare_chunk()):
                     break
                 sent = self._socket.send(self._unsent)
@@ -229,7 +233,8 @@ class SocketOutlet:
             self._fail(interrupt)  # an unknown amount was written, so the stream cannot continue
             raise
         if self.paused and self.delivered - self.consumed <= LOW_WATER and self._entry is not None:
-            # Only enqueue: the caller pumps the driver after flushing all outlets.
+            # None tells the driver to resume the output that it paused. It is only queued here, because the caller runs
+            # the driver after flushing all outlets.
             self._reactor.driver.enqueue(self._entry, None)
 
     def _prepare_chunk(self) -> bool:
@@ -301,7 +306,7 @@ class SocketOutlet:
         self._watch()
 
     def resume(self) -> None:
-        """Resume reading now that the backlog is empty. Called from any thread, under the broker lock."""
+        """Resume reading now that all earlier input is processed. Called from any thread, under the broker lock."""
         if self._reading_paused:
             self._reactor.post(self._resume_reading)
 
@@ -326,7 +331,8 @@ class SocketOutlet:
     def readable(self) -> None:
         backlog = None if self._entry is None else self._entry.backlog  # another thread may reset it to None
         if backlog is not None and backlog.chunks:
-            # Set the flag, then check again. The driver empties the backlog and then reads the flag.
+            # Stop reading until the driver has processed the earlier input. Check again after setting the flag: if the
+            # driver emptied the backlog just before, its call to `resume` did nothing.
             self._reading_paused = True
             if backlog.chunks:
                 self._watch()

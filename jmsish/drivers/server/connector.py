@@ -41,7 +41,7 @@ class ConnectRequest(Protocol):
 
     @property
     def connector(self) -> ConnectListener:
-        """The receiver of the result."""
+        """The listener to notify when the attempt succeeds or fails."""
 
     @property
     def url(self) -> str:
@@ -116,7 +116,7 @@ class Dialer:
     def _connect(self, request: ConnectRequest) -> None:
         url = urlsplit(request.url)
         if url.scheme == "vm":
-            name = unquote(url.netloc.rpartition("@")[2])  # keep credentials out of errors and views
+            name = unquote(url.netloc.rpartition("@")[2])  # the name is displayed, so strip any credentials
             connect_drivers(self._driver, lambda: request.connector.on_connected(f"vm://{name}"), registry.find(name))
             return
         host, port = url.hostname or "localhost", url.port or PORTS[url.scheme]

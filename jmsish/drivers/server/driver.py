@@ -1,11 +1,14 @@
 """Runs a sans-I/O broker in the threads that supply its input.
 
-A thread appends its bytes to the inbox and tries the broker lock. If it gets the lock, it runs one round for all
-connections: input, dispatch, timers and output. It then releases the lock and wakes each *outlet* (the socket or pipe
-that carries a connection's output) that has new data.
+A thread appends its bytes to the *inbox*, a queue shared by all connections, and tries the broker lock. If it gets the
+lock, it runs one *round* for all connections: input, dispatch, timers and output. It then releases the lock and wakes
+each *outlet* (the socket or pipe that carries a connection's output) that has new data.
 
 A thread that does not get the lock returns at once. Its input is not stranded: it was appended before the holder
 released the lock, and the holder checks the inbox again after releasing it.
+
+Large socket input is processed in short time *slices*, so that other connections get a turn; the part that still waits
+is the connection's *backlog*. Work left over from a round is passed to the timer thread by setting the alarm to 0.
 """
 
 from __future__ import annotations
@@ -76,7 +79,7 @@ class BrokerDriver:
         self._backlogged: dict[ConnectionEntry, None] = {}  # ordered set of connections with unprocessed input
         self._blocked = BlockedConnections()
         self._dispatch_pending = False  # the last dispatch ran out of time
-        self._contended_until = 0.0  # until then, use short slices
+        self._contended_until = 0.0  # until this time, connections are competing, so use the shorter time slice
         self.on_backlog: Callable[[], None] = lambda: None
         """Wakes the thread that calls ``process_backlog``. Thread-safe."""
         self.io_pending: Callable[[], bool] = lambda: False
@@ -112,9 +115,9 @@ class BrokerDriver:
     ) -> ConnectionEntry:
         """Accept a connection whose output goes to ``outlet``.
 
-        With ``resume``, input is processed in time slices. The transport should stop reading while the entry has a
-        backlog. ``resume`` is called from any thread, under the broker lock, once it is empty. The other arguments
-        are passed to the broker's ``accept``.
+        With ``resume``, input is processed in time slices. The transport should stop reading while the returned entry
+        has a backlog. ``resume`` is called from any thread, under the broker lock, once the backlog is empty. The other
+        arguments are passed to the broker's ``accept``.
         """
         entry = self.adopt(
             outlet,
@@ -129,7 +132,7 @@ class BrokerDriver:
     def adopt(
         self, outlet: Outlet, factory: Callable[[], ServerConnection | None], resume: Callable[[], None] | None = None
     ) -> ConnectionEntry | None:
-        """Register the connection that ``factory`` creates under the broker lock. It may decline with None."""
+        """Call ``factory`` under the broker lock and register its connection. Return None if it returns None."""
 
         def enter() -> ConnectionEntry | None:
             if self._stopped:
@@ -217,7 +220,7 @@ class BrokerDriver:
         """Wait until all changes so far are stored. Overridden for a broker with a store."""
 
     def read_bodies(self, body_ids: Sequence[int]) -> dict[int, bytes]:
-        """Read messages that are only on disk. Overridden for a broker with a store."""
+        """Read message bodies that are only on disk, by ID. Overridden for a broker with a store."""
         return {}
 
     def call(self, function: Callable[[], _T]) -> _T:
@@ -244,7 +247,7 @@ class BrokerDriver:
         except Exception:
             raise
         except BaseException:
-            self._alarm.set(0.0)  # see _pump
+            self._alarm.set(0.0)  # after an interrupt, the timer thread processes the remaining input
             raise
 
     def _run(self, function: Callable[[], _T], to_wake: dict[Outlet, None]) -> _T:
@@ -254,7 +257,10 @@ class BrokerDriver:
             self._serve(to_wake)
 
     def _serve(self, to_wake: dict[Outlet, None], time_limited: bool = False, include_backlog: bool = False) -> None:
-        """Run one round under the lock, adding outlets with new output to ``to_wake``."""
+        """Run one round under the lock, adding outlets with new output to ``to_wake``.
+
+        ``touched`` collects the connections whose input or timers the round handles. They are aborted if it fails.
+        """
         touched: list[ConnectionEntry] = []
         try:
             self._receive(touched, to_wake)
@@ -302,7 +308,7 @@ class BrokerDriver:
         for _ in range(len(inbox)):
             entry, data = inbox[0]
             if not entry.removed:
-                touched.append(entry)  # before the pop, in case of an interrupt
+                touched.append(entry)  # before the pop, so that an interrupt cannot lose input unnoticed
             inbox.popleft()
             if entry.removed:
                 continue
@@ -331,7 +337,7 @@ class BrokerDriver:
             entry.connection.receive_eof()
 
     def _pass_sliced(self, entry: ConnectionEntry, backlog: InputBacklog, data: bytes) -> None:
-        """Add input to the backlog, and process one slice now unless older input is waiting."""
+        """Add input to the backlog, and process one slice now unless any connection's backlog is already waiting."""
         is_first = not backlog.chunks and not self._backlogged
         backlog.put(data)
         entry.eof_queued = entry.eof_queued or not data
@@ -508,7 +514,7 @@ class BrokerDriver:
 
     @property
     def deadline(self) -> float | None:
-        """The broker's next deadline on its own clock. A virtual clock pauses there."""
+        """The broker's next deadline, in ``clock`` seconds. An advancing virtual clock stops there to run timers."""
         return self._deadline
 
     def time_passed(self) -> None:
@@ -546,7 +552,7 @@ class BrokerDriver:
     def disown(self) -> None:
         """Disable the broker in a forked child, where its state may be inconsistent.
 
-        The lock stays taken for good, so ``feed`` has no effect. ``call`` raises.
+        The lock is never released again, so ``feed`` has no effect. ``call`` raises ``IllegalStateError``.
         """
         self._disowned = self._stopped = True
         self._lock = threading.Lock()

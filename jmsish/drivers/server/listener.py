@@ -1,7 +1,7 @@
 """A broker's listening sockets, and the I/O thread that serves them and their connections.
 
-Each iteration reads every ready socket with no lock held and runs the broker once for the whole batch. It then
-serves a few pending handshakes, posted actions and timers.
+Each iteration reads every ready socket with no lock held and runs the broker once for the whole batch. It then serves a
+few *pending* connections (accepted, but not yet opened by AMQP), the actions queued with ``post``, and timers.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Listener:
 
     Attributes:
         host: The host name or address it listens on.
-        port: The bound port, also when port 0 was requested.
+        port: The bound port. If port 0 was requested, this is the one that the system chose.
     """
 
     def __init__(
@@ -210,7 +210,8 @@ class SocketReactor:
     ) -> Listener:
         """Listen on the first usable address of ``host``. Port 0 picks a free port.
 
-        ``tls`` is a context or a function that returns one. It and ``websocket`` are called for each connection.
+        ``tls`` is a context or a function that returns one, and ``websocket`` is a function that returns a codec. The
+        functions are called for each new connection.
         """
         self._check_running()
         listener = Listener(self, _bind(host, port), host, tls, websocket, role)
@@ -256,7 +257,7 @@ class SocketReactor:
             self.post(_noop)
 
     def _io_pending(self) -> bool:
-        """Return whether a socket or a posted action is waiting. Checked between time slices."""
+        """Return whether a socket or a posted action is waiting. If so, the driver interrupts its work on backlogs."""
         return bool(self._posted) or bool(self._selector.select(0))
 
     def is_current(self) -> bool:
@@ -435,7 +436,7 @@ class SocketReactor:
             selectable.close()
 
     def _serve_pending(self) -> None:
-        """Serve at least one pending connection, and more for up to one time slice."""
+        """Serve at least one pending connection, and more for up to ``SLICE`` seconds."""
         self.driver.pump_briefly()
         end = monotonic() + SLICE
         for selectable, mask in self._selector.ready_pending():

@@ -4,8 +4,8 @@ One read returns up to 256 KiB. That is 1 ms of work if it holds bulk messages, 
 tiny transfers. Socket input is therefore processed in short time slices, with other connections served in between.
 The size of a slice follows from the connection's measured CPU time per byte.
 
-A socket is not read while it has a backlog. TCP then slows a peer that sends too fast or ignores its responses, and
-the backlog never exceeds one read.
+Input that waits for a later slice is the connection's *backlog*. A socket is not read while it has one. TCP then slows
+a peer that sends too fast or ignores its responses, and the backlog never exceeds one read.
 """
 
 from __future__ import annotations
@@ -65,18 +65,19 @@ SLICE = 0.0001
 """Seconds per slice while other connections are active. A flooding peer then only doubles or triples their latency."""
 
 UNCONTENDED_SLICE = 0.0003
-"""Seconds per slice otherwise. ``SLICE`` adds 5% CPU time to a stream of small messages; this adds nothing
-measurable.
+"""Seconds per slice while no other connection is active.
+
+Slices as short as ``SLICE`` add 5% CPU time to a stream of small messages; these add nothing measurable.
 """
 
 ROUND = 0.004
 """Longest time, in seconds, spent on backlogs before the broker dispatches."""
 
 CONTENTION_WINDOW = 0.1
-"""Seconds to keep using short slices after input arrives beside another connection's backlog."""
+"""Seconds to keep using the shorter ``SLICE`` after one connection sends input while another has a backlog."""
 
 SMALL_INPUT = 1500
-"""Input of up to this many bytes, one Ethernet packet, is processed at once. Timing it would take two system calls."""
+"""Input of up to this many bytes, one Ethernet packet, is not sliced. Measuring its cost would add two system calls."""
 
 MAX_UNSENT = 1 << 18
 """Bytes of unsent output above which a connection's input is no longer processed."""
@@ -84,10 +85,10 @@ MAX_UNSENT = 1 << 18
 _MIN_SLICE_BYTES = 128
 
 _INITIAL_COST = 2e-7
-"""Seconds per byte until measured: between the cost of small messages and that of attaches."""
+"""Assumed CPU seconds per input byte until measured: between the cost of small messages and that of attaches."""
 
 _MIN_COST = 1e-10
-"""Seconds per byte. Caps a ``SLICE`` at about 1 MB."""
+"""Lowest estimate of CPU seconds per input byte. It limits the input of one ``SLICE`` to about 1 MB."""
 
 
 class InputBacklog:
@@ -121,7 +122,7 @@ class InputBacklog:
             self.record_cost(len(part), thread_time() - before)
 
     def record_cost(self, size: int, seconds: float) -> None:
-        """Add a measurement to the moving average."""
+        """Update the moving average ``cost_per_byte``, given that ``size`` bytes took ``seconds`` to process."""
         self.cost_per_byte = max((self.cost_per_byte + seconds / size) / 2, _MIN_COST)
 
 
@@ -136,7 +137,7 @@ class ConnectionEntry:
         self.backlog = backlog  # None for in-process connections, whose input is not sliced
         self.due = NEVER  # next timer deadline, in time.monotonic seconds
         self.eof_queued = False  # end of input has arrived, possibly behind a backlog
-        self.eof_delivered = False  # the broker has seen it
+        self.eof_delivered = False  # end of input has been passed to the broker
         self.removed = False
 
     @property
@@ -146,11 +147,11 @@ class ConnectionEntry:
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the connection's input must wait."""
+        """Whether the connection's input must wait, either for a broker job or for the peer to read its output."""
         return self.connection.is_busy or (self.outlet.paused and self.is_congested)
 
     def pause_output(self) -> bool:
-        """Pause a full outlet, and return False if that turns out to be unnecessary.
+        """Pause the outlet (the output buffer) because it is full. Return False if that turns out to be unnecessary.
 
         Output then stays in the connection, and the broker stops dispatching to it. This bounds the memory used by a
         slow reader. A closed connection is never paused, so its final frames are always delivered.
@@ -158,7 +159,8 @@ class ConnectionEntry:
         if self.connection.closed:
             return False
         outlet = self.outlet
-        # Set `paused`, then read `consumed`. The reader does the reverse, so no resume is missed.
+        # The outlet's reader may be emptying it right now. This thread sets `paused` and then reads `consumed`; the
+        # reader does the reverse, so an emptied outlet cannot stay paused.
         outlet.paused = True
         if outlet.delivered - outlet.consumed > LOW_WATER:
             return True
@@ -175,7 +177,10 @@ class BlockedConnections:
         self.entries: dict[ConnectionEntry, None] = {}
 
     def defer(self, entry: ConnectionEntry) -> bool:
-        """Return whether the entry's input must wait. A congested entry is not tracked: its outlet resumes it."""
+        """Return whether the entry's input must wait, and if so track it for ``take_unblocked``.
+
+        A congested entry is not tracked, because its outlet notifies the driver once the peer has read enough.
+        """
         if not entry.is_blocked:
             return False
         if not entry.is_congested:
@@ -193,8 +198,9 @@ class BlockedConnections:
 class DeadlineHeap:
     """Orders connections by their next deadline, in ``time.monotonic`` seconds.
 
-    Traffic postpones deadlines constantly, so only earlier ones are recorded. When an outdated deadline fires, the
-    connection reports its current one. Heap items that differ from ``entry.due`` are ignored.
+    Traffic postpones deadlines constantly, so a connection's deadline is updated only when it moves earlier. When an
+    outdated deadline fires, the connection reports its current one. Heap items that differ from ``entry.due`` are
+    ignored.
     """
 
     __slots__ = ("_stale", "_heap", "_sequence")
@@ -228,7 +234,7 @@ class DeadlineHeap:
         self._stale += entry.due != NEVER
 
     def compact(self, entry_count: int) -> None:
-        """Rebuild the heap once stale items exceed about an eighth of the live connections."""
+        """Rebuild the heap once stale items exceed about an eighth of ``entry_count``, the live connections."""
         if self._stale > entry_count // 8 + 64:
             self._stale = 0
             self._heap = [item for item in self._heap if not item[2].removed and item[2].due == item[0]]

@@ -21,7 +21,7 @@ _log = logging.getLogger("jmsish.broker")
 
 _MAX_THREADS = 8
 
-# Fewer than _MAX_THREADS, so that one host cannot occupy every thread.
+# Most tasks to run at once for one peer host. Fewer than _MAX_THREADS, so that one host cannot occupy every thread.
 _MAX_PER_HOST = 6
 
 # Seconds after which an idle thread exits.
@@ -112,7 +112,10 @@ class WorkerPool:
 
 
 class BlockingTasks:
-    """Runs a broker's blocking requests in a pool. ``call`` runs a function under the broker lock."""
+    """Runs a broker's authentication steps and outbound connects in a worker pool.
+
+    The ``call`` argument must run a function under the broker lock. It is used to pass authentication results back.
+    """
 
     def __init__(self, name: str, call: Callable[[Callable[[], None]], None]) -> None:
         self._call = call

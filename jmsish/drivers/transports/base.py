@@ -18,7 +18,8 @@ from jmsish.errors import ConnectionLostError
 
 _log = logging.getLogger("jmsish.drivers")
 
-# A paused outlet resumes at this many unread bytes. The gap to the broker's high-water mark prevents flapping.
+# The driver pauses an outlet that holds more unread bytes than the broker's `high_water`, and resumes it at this many.
+# The gap between the two prevents flapping.
 LOW_WATER = 1 << 18
 
 
@@ -27,7 +28,10 @@ class SendBlocked(Exception):
 
 
 class InputPending(SendBlocked):
-    """A blocked send gave way to pending input, because the peer may not read until its own write completes."""
+    """A blocked send stopped early because there is input, which the caller should read first.
+
+    The peer may not read until its own write completes, so waiting could deadlock.
+    """
 
 
 class LayerError(ConnectionLostError):
@@ -47,7 +51,7 @@ class Transport(Protocol):
 
     @property
     def read_data(self) -> bool:
-        """Whether the last read consumed bytes. If that read was interrupted, they are lost."""
+        """Whether the last read took bytes from the stream. If an interrupt such as Ctrl-C ended it, they are lost."""
 
     def send(self, data: bytes, deadline: float | None = None, yield_to_input: bool = False) -> None:
         """Write all of ``data``.
@@ -75,15 +79,15 @@ class Transport(Protocol):
 
 
 class Outlet(Protocol):
-    """The destination of a broker connection's output.
+    """The socket or in-memory pipe to which the broker's driver passes one connection's output.
 
-    ``delivered - consumed`` is the number of unread bytes. The driver writes the first counter and the reader the
-    second, so they need no lock.
+    ``delivered - consumed`` is the number of unread bytes. Only the driver updates ``delivered``, and only the code
+    that takes data out of the buffer (the reader) updates ``consumed``, so they need no lock.
     """
 
     delivered: int
     consumed: int
-    paused: bool  # set by the driver; the reader resumes the connection at LOW_WATER
+    paused: bool  # set by the driver when too much is unread; the reader notifies the driver at LOW_WATER
 
     def deliver(self, data: bytes) -> None:
         """Buffer output. Called under the broker lock, so it must not block or do I/O."""

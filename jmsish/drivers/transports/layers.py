@@ -39,7 +39,7 @@ class Layer(Protocol):
     def has_output(self) -> bool: ...
 
     def start(self) -> None:
-        """Start the handshake. Only a client needs to."""
+        """Start the handshake. Only the connecting side needs to call this."""
 
     def receive(self, data: bytes) -> bytes: ...
 
@@ -48,7 +48,7 @@ class Layer(Protocol):
     def take(self) -> bytes: ...
 
     def close(self) -> None:
-        """Queue the closing message without waiting for the peer's."""
+        """Queue the TLS or WebSocket closing message, without waiting for the peer's reply."""
 
     @property
     def is_secure(self) -> bool:

@@ -18,8 +18,8 @@ _log = logging.getLogger("jmsish.drivers")
 class PipeEnd:
     """A pipe to an embedded broker: a ``Transport`` for the client and an ``Outlet`` for the broker.
 
-    ``send`` runs the broker in the calling thread if the broker is free, so the response is usually ready on return.
-    Waking a thread costs about 20 µs, so the reader is signalled only when it is actually waiting.
+    ``send`` runs the broker in the calling thread unless another thread is running it, so the response is usually ready
+    on return. Waking a thread costs about 20 µs, so the reader is signalled only when it is actually waiting.
     """
 
     __slots__ = (
@@ -44,7 +44,7 @@ class PipeEnd:
         self.consumed = 0
         self.paused = False
         self.read_data = False
-        self._feed = feed  # see BrokerDriver.feed
+        self._feed = feed  # passes input to the broker: b"" ends the input, and None resumes paused output
         self._chunks: deque[bytes] = deque()
         self._ended = False  # by the broker
         self._closed = False  # by the client
@@ -82,7 +82,8 @@ class PipeEnd:
             if chunks:
                 data = self._join_chunks(data)
             self.consumed += len(data)
-            # Write `consumed`, then read `paused`. The driver does the reverse, so no resume is missed.
+            # Tell the driver to resume output that it paused because too much was unread. This thread writes `consumed`
+            # and then reads `paused`; the driver does the reverse, so one of them sees the other's change.
             if self.paused and self.delivered - self.consumed <= LOW_WATER and self._feed is not None:
                 self._feed(None)
             return data
@@ -109,7 +110,7 @@ class PipeEnd:
 
     def _wait(self, deadline: float | None) -> None:
         self._waiting = True
-        # Anything that arrived before the flag was set did not signal, so check again.
+        # `wake` signals only while `_waiting` is set, so check for anything that arrived before that.
         if self._chunks or self._ended or self._closed or self._interrupted:
             self._waiting = False
             return

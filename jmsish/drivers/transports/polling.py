@@ -1,7 +1,8 @@
 """Wait for socket readiness, with or without ``select.poll``.
 
 ``poll`` is the cheapest call that supports high descriptor numbers. Windows lacks it, and gevent and eventlet replace
-or remove it, so these use ``selectors``. The choice is made at run time because patching may follow the import.
+or remove it, so ``selectors`` is used there. The choice is made at run time because their monkey-patching may happen
+after this module is imported.
 """
 
 from __future__ import annotations

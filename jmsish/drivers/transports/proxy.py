@@ -52,8 +52,8 @@ def proxy_from_environment(
 ) -> Proxy | None:
     """Return the proxy from ``HTTPS_PROXY``, or from ``HTTP_PROXY`` if the connection is not secure.
 
-    Loopback hosts and those in ``NO_PROXY`` get None. ``environment`` replaces the variables with a mapping whose
-    keys are ``https``, ``http`` and ``no``.
+    Loopback hosts and those in ``NO_PROXY`` get None. If ``environment`` is given, its keys ``https``, ``http`` and
+    ``no`` are read instead of these three variables.
     """
     if host == "localhost" or _is_loopback(host):
         return None
@@ -68,7 +68,8 @@ def _proxy_variable(prefix: str) -> str | None:
     """Read ``<prefix>_proxy`` from the environment. The lower-case name takes precedence."""
     name = f"{prefix}_proxy"
     if prefix == "http" and "REQUEST_METHOD" in os.environ:
-        # Under CGI a request header can set HTTP_PROXY (CVE-2016-1000110). The copy is case-sensitive on Windows too.
+        # Under CGI a request header can set HTTP_PROXY (CVE-2016-1000110). Read only the lower-case name, from a plain
+        # dict, because os.environ ignores case on Windows.
         return dict(os.environ).get(name)
     return os.environ.get(name, os.environ.get(name.upper()))
 

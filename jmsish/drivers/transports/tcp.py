@@ -4,8 +4,9 @@ Plain TCP needs no lock. With a TLS or WebSocket *layer* (see `layers`), the rea
 such as a pong, so a write lock keeps the output in order. The reader never waits for that lock; instead, the writer
 checks for more output after releasing it.
 
-A closed descriptor can be reused at once, and a thread still using it would read from an unrelated file. ``close``
-therefore shuts the socket down, which wakes such threads, and the last one to leave closes the descriptor.
+The operating system can reuse a closed descriptor's number at once, and a thread still using it would read from an
+unrelated file. ``close`` therefore shuts the socket down, which wakes such threads, and the last thread to stop using
+the descriptor closes it.
 """
 
 from __future__ import annotations
@@ -200,14 +201,14 @@ class SocketTransport:
         self._wakeup = Wakeup()
         self._spin = SpinWait()
         self._poll = ReadPoller(self._descriptor, self._wakeup.fileno())
-        # Reused for all reads. Its pages are touched only as far as data fills them.
+        # Reused for all reads, each of which touches only as many memory pages as its data fills.
         self._buffer = bytearray(_READ_SIZE)
         self._view = memoryview(self._buffer)
         self._layer: Layer | None = None
         self._write_lock = threading.Lock()  # used only with a layer
-        self._early_data = b""  # arrived together with the end of a handshake
+        self._early_data = b""  # input that came with the last handshake bytes; the next read returns it
         self._unsent: bytes | memoryview = b""  # remainder of a blocked send
-        self._stalled_since = 0.0  # 0 while writes make progress
+        self._stalled_since = 0.0  # when a blocked write last made progress; 0 if no write is blocked
         self._ended = False
         self._closed = False
         self._interrupted = False
@@ -255,7 +256,7 @@ class SocketTransport:
                 self._write(self._prepend_unsent(layer.take()), deadline, yield_to_input)
 
     def _write_layer_output(self, layer: Layer) -> None:
-        """Write the layer's own responses from the reading thread, without blocking."""
+        """Write output that reading produced, such as a pong or a TLS alert, without blocking the reading thread."""
         while layer.has_output and self._write_lock.acquire(False):
             try:
                 self._unsent = self._prepend_unsent(layer.take())
@@ -282,7 +283,7 @@ class SocketTransport:
             raise ConnectionLostError(f"the connection to {self.peer} failed: {_describe_error(error)}") from error
 
     def _write_remaining(self, data: memoryview, deadline: float | None, yield_to_input: bool) -> None:
-        """Finish a partial write, waiting until the deadline for as long as the peer keeps reading."""
+        """Finish a partial write. Give up at ``deadline``, or if the peer reads nothing for ``stall_timeout``."""
         self._stalled_since = self._stalled_since or monotonic()
         while data:
             now = monotonic()
@@ -400,7 +401,7 @@ class SocketTransport:
             raise ConnectionLostError(f"cannot connect to {self.peer}: {failure}") from failure
 
     def start_layer(self, layer: Layer, deadline: float | None = None) -> None:
-        """Perform the layer's handshake. Requires exclusive use of the transport."""
+        """Perform the TLS or WebSocket handshake, or both. Requires exclusive use of the transport."""
         try:
             layer.start()
             while not layer.established:
@@ -412,7 +413,7 @@ class SocketTransport:
             self._write(layer.take())
         except LAYER_FAILURES as failure:
             with suppress(ConnectionLostError, *LAYER_FAILURES):
-                self._write(layer.take())  # send the alert
+                self._write(layer.take())  # send the TLS alert or other error response to the peer
             raise ConnectionLostError(f"cannot connect to {self.peer}: {describe_failure(failure)}") from failure
         self._layer = layer
 

@@ -138,16 +138,17 @@ class TlsFailure(Exception):
 
 
 class TlsCodec:
-    """The TLS ``Layer`` of one connection.
+    """Encrypts and decrypts one connection's bytes. It implements ``layers.Layer``.
 
-    One thread may read while another writes. OpenSSL does not allow that, so a leaf lock guards the SSL object.
+    One thread may read while another writes. OpenSSL does not allow that, so a lock guards the SSL object. No other
+    lock is taken while it is held.
     """
 
     ended = False
     """Whether the peer has sent ``close_notify``. Later input is ignored (RFC 8446, 6.1)."""
     is_secure = True
     unread = False
-    """Always false, because ``receive`` decodes every complete record."""
+    """Whether input is left for a later ``receive``. Always false: each call decodes every complete record."""
 
     def __init__(
         self, context: ssl.SSLContext, *, server_side: bool = False, server_hostname: str | None = None
@@ -233,7 +234,11 @@ class TlsCodec:
 
 
 def describe_tls_error(error: ssl.SSLError, first: bytes) -> str:
-    """Explain a TLS error. The peer's ``first`` bytes reveal other protocols, which OpenSSL calls a wrong version."""
+    """Explain a TLS error.
+
+    ``first`` holds the first bytes received from the peer, if they caused the error. They show whether the peer speaks
+    another protocol, which OpenSSL reports only as a wrong version.
+    """
     if first.startswith(b"AMQP"):
         return "the peer speaks AMQP without TLS; check the URL's scheme and port"
     if first.startswith((b"HTTP/", b"GET ", b"POST ", b"PUT ", b"HEAD ", b"OPTIONS ", b"CONNECT ")):

@@ -17,7 +17,7 @@ SUBPROTOCOL = "amqp"
 """See AMQP WebSocket Binding 1.0, 2.1."""
 
 OLD_SUBPROTOCOL = "AMQPWSB10"
-"""The name from an early draft, which Service Bus clients request. The server accepts it too."""
+"""The subprotocol name from an early draft, which Service Bus clients request. The server accepts it too."""
 
 _NORMAL, _GOING_AWAY, _UNSUPPORTED, _NO_STATUS = 1000, 1001, 1003, 1005  # RFC 6455, 7.4.1
 
@@ -42,7 +42,10 @@ _BAD_REQUEST = (
 
 
 _EVENTS_PER_CALL = 16
-"""Frames that a server decodes per call, a fraction of a millisecond of work. One read can hold 40,000 tiny frames."""
+"""Most frames that a server decodes per ``receive`` call, a fraction of a millisecond of work.
+
+One read can hold 40,000 tiny frames, and decoding them all at once would delay other connections.
+"""
 
 
 class WebSocketFailure(Exception):
@@ -66,7 +69,9 @@ def _import_wsproto() -> Any:
 
 
 class WebSocketCodec:
-    """The WebSocket ``Layer`` of one connection. A leaf lock lets one thread read while another writes.
+    """Converts between one connection's WebSocket frames and AMQP bytes. It implements ``layers.Layer``.
+
+    A lock lets one thread read while another writes. No other lock is taken while it is held.
 
     Raises:
         ImportError: wsproto is not installed.
@@ -90,7 +95,7 @@ class WebSocketCodec:
         """Whether buffered frames remain, which ``receive(b"")`` will decode."""
 
     def start(self) -> None:
-        """Start the handshake. Only a client needs to."""
+        """Start the handshake. Only a client needs to call this."""
 
     def receive(self, data: bytes) -> bytes:
         """Decode input and return the AMQP bytes in it."""
@@ -339,7 +344,8 @@ class ServerWebSocket(WebSocketCodec):
             return True
         try:
             page = urlsplit(origin)
-            # Without TLS, DNS rebinding lets a foreign page share this host name. An IP address cannot be rebound.
+            # Allow a page from the broker's own host and port, unless DNS rebinding could have given a foreign page
+            # that host name. Rebinding does not work with https, an IP address or localhost.
             return page.netloc == host and (page.scheme == "https" or _bypasses_dns(page.hostname or ""))
         except ValueError:  # such as http://[
             return False

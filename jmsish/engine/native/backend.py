@@ -30,16 +30,16 @@ _pack_disposition = Struct(">IBBH4sBBBBIBIB").pack
 
 
 class Backend(Protocol):
-    """Carries the frames of one connection.
+    """Encodes the outgoing frames of one connection, and can observe the incoming ones.
 
     Each ``write_*`` method appends a frame to the engine's output list and returns its size. The ``on_*`` methods
-    receive the peer's frames after validation; ``fields`` is the encoded field list. Only a backend with protocol state
-    of its own needs to override them.
+    receive the peer's frames after validation; ``fields`` is the encoded field list. Only a backend that keeps protocol
+    state of its own, such as Qpid Proton's, needs to override the ``on_*`` methods.
     """
 
     name: str
     size_margin: int
-    """Bytes by which a frame may exceed its native encoding."""
+    """Bytes by which this backend's frames may be longer than those of :mod:`jmsish.codec` (the native encoding)."""
     inline: bool
     """Whether the engine's hot paths may bypass the backend and handle frames themselves."""
 
@@ -55,7 +55,7 @@ class Backend(Protocol):
     def write_flow(self, session: EngineSession, link: Link | None, flow: Flow) -> int: ...
 
     def write_transfer(self, delivery: Delivery, payload: bytes, first: bool, more: bool) -> int:
-        """Write one frame of a delivery. It may be deferred until :meth:`flush`, and its size estimated."""
+        """Write one frame of a delivery. A backend may defer it until :meth:`flush` and return an estimated size."""
 
     def write_disposition(
         self,
@@ -90,7 +90,7 @@ class Backend(Protocol):
         return
 
     def on_transfer(self, delivery: Delivery, payload: bytes, more: bool, aborted: bool) -> bytes:
-        """Handle any other transfer and return its payload."""
+        """Handle a transfer frame that was not passed to :meth:`on_deliveries`, and return its payload."""
         return payload
 
     def on_discarded(self, link: Link, delivery_id: int | None) -> None:
@@ -112,7 +112,7 @@ class Backend(Protocol):
         return
 
     def release(self, session: EngineSession, deliveries: list[Delivery]) -> None:
-        """Free deliveries of one direction that need no further disposition."""
+        """Free the backend's state for deliveries that need no further disposition. All have the same direction."""
         return
 
     def flush(self) -> None:
@@ -120,7 +120,7 @@ class Backend(Protocol):
         return
 
     def close(self) -> None:
-        """Free all resources once both directions are closed. May be called more than once."""
+        """Free all resources once the connection's input and output are closed. May be called more than once."""
         return
 
 
@@ -186,7 +186,7 @@ class NativeBackend(Backend):
 def disposition_frame(
     channel: int, is_receiver: bool, first: int, last: int, settled: bool, state: DeliveryState | None
 ) -> bytes:
-    """Encode a disposition frame, if possible in the fixed layout that sessions parse fastest."""
+    """Encode a disposition frame, if possible with the fixed-width fields that a jmsish peer parses fastest."""
     encoded = None if state is None else state.encoded
     if encoded is None or (size := len(encoded)) > 0xF0:
         return frame(channel, encode_disposition(is_receiver, first, last, settled, encoded))

@@ -1,8 +1,8 @@
 """Frees closed links and sessions without waiting for the cyclic garbage collector.
 
-Links, sessions and their owners refer to each other. The cycles are broken only after a batch of events, because
-later events in the batch may still mention a closed endpoint. A detached link is kept while the peer can still
-settle its deliveries.
+Links and sessions form reference cycles with their owners, the broker objects that use them. The cycles are broken only
+after a whole batch of engine events has been handled, because a later event in the batch may still refer to a closed
+link or session. A detached link is kept while the peer can still settle its deliveries.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ class DeferredCleanup:
         self._sessions.append(session)
 
     def batch_done(self, still_sending: Iterable[Delivery]) -> None:
-        """Free what is no longer needed after a batch of events. Keep the links of ``still_sending``."""
+        """Free ended sessions and detached links after a batch of events, except the links of ``still_sending``."""
         for session in self._sessions:
             session.dispose()
         self._sessions.clear()
         if len(self._links) >= self._sweep_at:
             needed = {delivery.link for delivery in still_sending}
-            needed.update(link for link in self._links if not link.local_closed)  # The owner has yet to respond.
+            needed.update(link for link in self._links if not link.local_closed)  # Our detach is not sent yet.
             self._sweep(needed)
-            # A geometric threshold keeps the amortized cost per link constant.
+            # Sweep again only when the list has grown by half, which keeps the amortized cost per link constant.
             self._sweep_at = 1 + len(self._links) * 3 // 2
 
     def _sweep(self, needed: set[Link]) -> None:

@@ -1,12 +1,12 @@
 """The AMQP 1.0 connection state machine, for clients and servers.
 
 An :class:`Engine` never blocks, reads a clock or touches a socket, and only one thread may use it at a time. Its
-owner passes input to ``receive``, handles the events from ``take_events``, sends the bytes from ``take_output``, and
-calls ``tick`` by the deadline that the previous call returned.
+*owner*, a client or broker connection, passes input to ``receive``, handles the events from ``take_events``, sends the
+bytes from ``take_output``, and calls ``tick`` by the deadline that the previous call returned.
 
-Transfers are parsed on one of three paths. The fast path recognizes this engine's own fixed layout with one
-dictionary lookup. The simple path handles single-frame deliveries from other implementations. Everything else,
-including any invalid frame, takes the general path through the session.
+Transfers are parsed on one of three paths. The fast path recognizes the fixed byte layout that this engine itself
+writes, with one dictionary lookup. The simple path handles single-frame deliveries from other implementations.
+Everything else, including any invalid frame, takes the general path through the session.
 
 Invalid input never raises. It detaches the link, ends the session or closes the connection with the error condition
 that the specification prescribes. Nothing is written after a failure or a local close.
@@ -91,7 +91,7 @@ _unpack_header = HEADER.unpack_from
 _unpack_uint = Struct(">I").unpack_from
 
 _Tail = tuple[int, bool, "DeliveryState | None"]
-"""The total field count, the settled flag and the delivery state of a transfer."""
+"""A transfer's total field count, and the settled flag and delivery state from its tail: the fields after the tag."""
 
 _TAIL_CACHE: dict[bytes, _Tail | None] = {}
 _TAIL_CACHE_SIZE = 512
@@ -177,7 +177,7 @@ class Engine(Endpoint):
         self.backend = backend(self.out)
         self.out_size = self.remote_link_count = self._unchecked_bytes = 0
         self.unflushed: list[EngineSession] = []  # Sessions with a disposition or flow to write.
-        self.throttled: list[EngineSession] = []  # Sessions waiting for the output to be taken.
+        self.throttled: list[EngineSession] = []  # Sessions that paused sending until the output is taken.
         self._events: list[Event] = []
         self.report = self._events.append
         self._chunks: list[bytes] = []  # An incomplete frame; joined only once, to avoid repeated copying.
@@ -257,7 +257,7 @@ class Engine(Endpoint):
         return encoded
 
     def _flush(self) -> None:
-        """Write batched dispositions and reopen session windows that are half used."""
+        """Write batched dispositions, and a flow for each session whose incoming window is due to be reopened."""
         sessions, self.unflushed = self.unflushed, []
         for session in sessions:
             if session.batch_state is not None:
@@ -383,7 +383,10 @@ class Engine(Endpoint):
         return session
 
     def negotiate_shared_windows(self) -> None:
-        """Enable window sharing if both open frames ask for it. Call this before any transfer."""
+        """Enable window sharing if both open frames ask for it. Call this before any transfer.
+
+        It keeps large messages from filling a session window that small ones also need; see ``window_sharing``.
+        """
         if self.remote is None or not (self.properties or {}).get(SHARED_WINDOWS):
             return
         if (self.remote.properties or {}).get(SHARED_WINDOWS) is not True:
@@ -396,8 +399,9 @@ class Engine(Endpoint):
     def limit_message_size(self, limit: int, events: list[Event]) -> None:
         """Limit incoming messages to ``limit`` bytes; 0 means unlimited.
 
-        A peer can pipeline transfers behind its open, before the owner knows which limit applies. Deliveries in
-        ``events`` (taken but not yet handled) are therefore checked too, even aborted ones, and updated in place.
+        A peer can pipeline transfers behind its open, before the owner knows which limit applies. ``events`` holds the
+        events that the owner has taken but not yet handled. Those for deliveries over the limit, even aborted ones, are
+        replaced in that list by OVERSIZE events.
         """
         self.max_message_size = limit
         if not limit:
@@ -445,8 +449,8 @@ class Engine(Endpoint):
     def count_unfinished(self, size: int) -> None:
         """Count ``size`` more buffered bytes of incomplete deliveries against ``limits.max_unfinished``.
 
-        The largest delivery is exempt, because its link limits it. The check visits every link, so it runs only after
-        each sixteenth of the limit.
+        The largest delivery is exempt, because its link's max-message-size limits it. The check visits every link, so
+        it runs only when another sixteenth of the limit has arrived.
         """
         limit = self.limits.max_unfinished
         self._unchecked_bytes += size
@@ -571,7 +575,9 @@ class Engine(Endpoint):
         fast = self.fast_links
         report = self.report
         inline = self.backend.inline
-        run_start, first_event = pos, 0 if inline else len(self._events)  # The current run of fast or simple transfers.
+        # Where the current run of fast-path or simple-path transfers starts, in `data` and in the event list. A backend
+        # that is not inline gets each run in one call.
+        run_start, first_event = pos, 0 if inline else len(self._events)
         while True:
             left = end - pos
             if left >= FAST_LAYOUT_SIZE:
@@ -637,8 +643,8 @@ class Engine(Endpoint):
     def _on_simple_transfer(self, channel: int, data: bytes, pos: int, end: int) -> bool:
         """Handle a single-frame delivery without building a field list. ``pos`` follows the descriptor.
 
-        Peers encode the fields up to the tag in various widths, but the bytes after the tag rarely change between
-        messages, so their meaning is cached.
+        The handle, delivery-id and tag are parsed each time, in the various widths that peers use. The bytes after the
+        tag rarely change between messages, so their decoded values are cached.
 
         Returns False if the frame needs the general path. A truncated frame raises IndexError or struct.error. No state
         changes in either case.
@@ -741,7 +747,8 @@ class Engine(Endpoint):
         if not self.allows(REMOTE_OPEN):
             raise ProtocolError(NOT_ALLOWED, "received open a second time")
         remote = read_open(fields)
-        # Qpid Broker-J rejects a connection with an all-zero open. Accept that, to read the reason in its close.
+        # Qpid Broker-J rejects a connection with an all-zero open. A client therefore accepts a max-frame-size of 0, so
+        # that it can read the reason in the close that follows.
         if remote.max_frame_size < MIN_MAX_FRAME_SIZE and (remote.max_frame_size or self.is_server):
             raise ProtocolError(
                 FRAMING_ERROR, f"open.max-frame-size {remote.max_frame_size} is below {MIN_MAX_FRAME_SIZE}"

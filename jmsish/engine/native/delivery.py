@@ -33,7 +33,7 @@ class Delivery:
         remote_settled: Whether the peer has settled it.
         state: The latest local delivery state.
         remote_state: The latest state from the peer, in a transfer or a disposition.
-        context: Free for use by the engine's owner.
+        context: Any value that the client or broker attaches. The engine does not interpret it.
     """
 
     __slots__ = (
@@ -52,20 +52,20 @@ class Delivery:
     # Rarely set. Class-level defaults mean that most deliveries never allocate an instance dictionary.
     message_format: int = 0
     rcv_settle_mode: int | None = None
-    """The mode requested by the transfer; None uses the link's."""
+    """The receiver settle mode that the transfer requested, or None if the link's mode applies."""
     aborted: bool = False
     complete: bool = True
     """False while frames of an incoming delivery are outstanding."""
     oversize: bool = False
     mixed_states: bool = False
-    """Whether its frames carried different states, which Part 4, 4.4.1 forbids in a transaction."""
+    """Whether its transfer frames carried different delivery states, which Part 4, 4.4.1 forbids in a transaction."""
     parts: list[bytes] | None = None
     buffer: BytesIO | None = None
     """Collects a large message, and becomes the payload without another copy."""
     stream: IncomingStream | None = None
-    """Set by an owner that reads the delivery while it arrives."""
+    """Set by a client or router to read the payload while it arrives. Later frames then go to this stream."""
     partial_reported: bool = False
-    """Whether PARTIAL was reported."""
+    """Whether the PARTIAL event, which announces a large incomplete delivery, was reported for this one."""
     size: int = 0
 
     def __init__(

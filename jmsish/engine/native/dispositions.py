@@ -16,13 +16,14 @@ if TYPE_CHECKING:
 _MASK = 0xFFFFFFFF
 _MAX_MERGED = 256
 
-# A list8 or list32 with the receiver role, equal full-width first and last ids, and the settled flag.
+# Matches a disposition that settles one delivery: a list8 or list32 with the receiver role, equal four-byte first and
+# last ids, and the settled flag.
 _match_single = re.compile(rb"(?:\xc0.{2}|\xd0.{8})\x41\x70(.{4})\x70\1\x41", re.DOTALL).match
 _pack_ids = Struct(">IBI").pack
 
 
 def merge_frames(data: bytes, start: int, end: int) -> tuple[bytes, int]:
-    """Merge the disposition frame ``data[start:end]`` with those after it that differ only by the next delivery-id.
+    """Merge the disposition frame ``data[start:end]`` with following ones that settle the next ids in the same way.
 
     Artemis and Qpid JMS settle each delivery in its own frame, and one range is much cheaper to process. The frame must
     have no extended header. Return the merged frame and the offset after the frames that it replaces.
@@ -42,7 +43,8 @@ def merge_frames(data: bytes, start: int, end: int) -> tuple[bytes, int]:
 def find_range(unsettled: dict[int, Delivery], first: int, span: int, ordered: bool) -> tuple[list[Delivery], int]:
     """Return the deliveries with ids from ``first`` to ``first + span``, and the number of lookups needed.
 
-    ``ordered`` means that ``unsettled`` is in id order, which is guaranteed only for locally assigned ids.
+    The caller uses the number of lookups to limit the work that a peer can cause. ``ordered`` means that ``unsettled``
+    is in id order, which is guaranteed only for locally assigned ids.
     """
     if not unsettled:
         return [], 0
@@ -56,7 +58,10 @@ def find_range(unsettled: dict[int, Delivery], first: int, span: int, ordered: b
 
 
 def _scan_in_order(unsettled: dict[int, Delivery], first: int, span: int) -> tuple[list[Delivery], int]:
-    """Scan from the oldest delivery. This suits peers that always settle from the first id of the session."""
+    """Find the range by scanning from the oldest unsettled delivery, instead of looking up each id.
+
+    This suits peers whose ranges always start at the first id of the session.
+    """
     newest = next(reversed(unsettled))
     if (newest - first) & _MASK > span and serial_difference(newest, first) < 0:
         return [], 1
@@ -76,8 +81,9 @@ def _scan_in_order(unsettled: dict[int, Delivery], first: int, span: int) -> tup
 class PendingDisposition:
     """The unreported part of a disposition that covers very many deliveries.
 
-    The engine reads no further frame until it is finished, which preserves frame order. Its deliveries are fixed
-    when the frame is read; any that are settled or forgotten before their batch are skipped.
+    The engine reads no further frame until every batch has been reported, which preserves frame order. The list of
+    deliveries is fixed when the frame is read; any that the session no longer tracks as unsettled when their batch
+    comes up are skipped.
     """
 
     __slots__ = ("_deliveries", "_settled", "_state", "session")

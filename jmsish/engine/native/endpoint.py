@@ -1,8 +1,9 @@
 """The life cycle shared by connections, sessions and links.
 
 Each side opens once and closes once, independently of the other. State names follow Part 2, 2.4.6 and 2.5.5.
-OPEN_CLOSED means opened and closed locally before the peer responded. CLOSE_PIPED is the reverse; the local side
-still opens and closes, so that each of the peer's frames gets a response.
+OPEN_CLOSED means opened and closed locally before the peer responded. CLOSE_PIPED means that the peer opened and closed
+before the local side responded; the local side then still opens and closes, so that each of the peer's frames gets a
+response.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class Endpoint:
         self.state = UNMAPPED
 
     def allows(self, step: int) -> bool:
-        """Return whether ``step`` is valid in the current state."""
+        """Return whether ``step``, such as ``LOCAL_OPEN``, is valid in the current state."""
         return TRANSITIONS[self.state][step] is not None
 
     def advance(self, step: int) -> None:

@@ -9,8 +9,8 @@ frame. Frames may follow once our AMQP header is written (``ready``), which is i
                            FIRST_HEADER ─► INIT ─► RESPONSE … ─► AMQP_HEADER ─► DONE
                                               └─► WAITING ◄─┘
 
-A server enters WAITING when authentication is slow or needs its owner's approval. It reports an event and consumes no
-input until :meth:`Handshake.resume` is called.
+A server enters WAITING when a step of authentication is slow, or when the engine's owner (the broker) decides when to
+send the verdict. It reports an event and consumes no input until :meth:`Handshake.resume` is called.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from jmsish.types import Symbol
 __all__ = ["SASL_FRAME_LIMIT", "Handshake", "error_verdict"]
 
 SASL_FRAME_LIMIT = 16 * 1024
-"""Larger than the 512 bytes of Part 5, 5.3.1, because access tokens need more."""
+"""Largest SASL frame accepted, in bytes. It exceeds the 512 of Part 5, 5.3.1, because access tokens need more."""
 
 STANDARD_SASL_FRAME_SIZE = 512
 """The frame size that every peer must accept (Part 5, 5.3.1)."""
@@ -47,7 +47,7 @@ WAITING_LIMIT = 64 * 1024
 """Bytes that a client may pipeline while its authentication is pending."""
 
 MAX_MECHANISM_LENGTH = 20
-"""Characters in the name of a mechanism (RFC 4422, 3.1)."""
+"""Most characters in the name of a mechanism (RFC 4422, 3.1)."""
 
 MAX_ROUNDS = 8
 """Most challenges in one exchange. The supported mechanisms need at most three."""
@@ -138,7 +138,7 @@ class Handshake:
         return CONNECTION_FORCED, text
 
     def _describe_init(self) -> str:
-        """Describe our sasl-init, which may be why the peer disconnected."""
+        """Return a suffix for the error text that describes our sasl-init, in case the peer disconnected over it."""
         if self._chosen is None:
             return ""
         hint = f" of {self._init_size} bytes (some brokers accept only {STANDARD_SASL_FRAME_SIZE})"
@@ -180,7 +180,7 @@ class Handshake:
         return pos + 8
 
     def _first_header(self, header: bytes) -> None:
-        """Accept the protocol layer that the client requests, if the server supports it."""
+        """Respond to the client's first header, which requests either SASL or plain AMQP, or reject it."""
         if header == SASL_HEADER and self.server is not None:
             self.output.append(SASL_HEADER)
             self._send(_MECHANISMS, encode_symbols(self.server.mechanisms))
@@ -320,7 +320,7 @@ class Handshake:
         self._handle_result(result)
 
     def _handle_result(self, result: StepResult) -> None:
-        """Send the result of a step, or hand it to the owner if it is deferred or needs approval."""
+        """Send the result of a SASL step. Report a deferred step, or a verdict under ``defer_verdict``, as an event."""
         assert self.server is not None
         if isinstance(result, Verdict) and self.server.defer_verdict:
             self.phase = WAITING
@@ -364,5 +364,5 @@ class Handshake:
 
 
 def error_verdict(error: BaseException) -> Verdict:
-    """Return the verdict for an authenticator that raised. The message is omitted because it may hold secrets."""
+    """Return the verdict for an authenticator that raised. The error's text is omitted because it may hold secrets."""
     return Verdict(None, code=SYSTEM_ERROR, reason=f"the authenticator raised {type(error).__name__}")

@@ -1,7 +1,7 @@
 """Connection timers: heartbeats and idle timeout (Part 2, 2.4.5), open timeout and frame timeout.
 
-Reading and writing only set a flag, so they need no clock. A timeout therefore fires up to one tick late, but never
-early.
+When the engine reads or writes, it only sets the ``read`` or ``wrote`` flag, so it needs no clock. The next ``tick``
+turns the flags into deadlines. A timeout can therefore fire late by the time between two ticks, but never early.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Heartbeat:
         return self._open_deadline
 
     def begin_frame(self) -> None:
-        """Restart the frame timeout at the next tick."""
+        """Note that a new frame has begun to arrive. The time allowed to complete it starts at the next tick."""
         self._frame_deadline = None
 
     def tick(self, now: float, remote_timeout_ms: int | None, partial_frame: bool) -> tuple[bool, float | None]:

@@ -16,11 +16,14 @@ UNREAD_LIMIT = 1 << 20
 
 STREAM_FRAME = 1 << 15
 STREAM_WINDOW = 128
-"""Frame size and session window for streaming. At most their product, 4 MiB, arrives after the window is paused."""
+"""A streaming client's largest frame, in bytes, and session window, in frames.
+
+At most their product, 4 MiB, still arrives after the session stops reopening its window.
+"""
 
 
 class IncomingStream:
-    """The unread parts of one delivery.
+    """The unread parts (frame payloads) of one delivery.
 
     Unread bytes count towards :data:`UNREAD_LIMIT`. The limit is ignored while a caller waits for input on the
     session, because that input may be queued behind an unread stream.
@@ -52,7 +55,7 @@ class IncomingStream:
         return not self._parts
 
     def await_more(self) -> bool:
-        """Return whether data is available. If not, the next part is reported as ARRIVED."""
+        """Return whether data is available. If not, the engine reports an ARRIVED event when the next part arrives."""
         self._awaited = not self._parts
         return not self._awaited
 

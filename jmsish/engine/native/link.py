@@ -5,7 +5,11 @@ derived from them, so a transfer updates a single number and a drain is just ``c
 counts deliveries that have reserved credit but still wait for the session window.
 
 A link stops writing once either side detaches, its session ends or the connection fails. Its methods then update local
-state without writing or raising, because the owner may still be handling earlier events from the same batch.
+state without writing or raising, because the engine's *owner* (the client or broker) may still be handling earlier
+events and not yet know.
+
+Single-frame deliveries have two shortcuts. The *fast path* writes and recognizes transfers in one fixed byte layout,
+and the *simple path* parses those of other implementations. Both are read in ``connection.py``.
 """
 
 from __future__ import annotations
@@ -136,19 +140,22 @@ class Link(Endpoint):
         self.limit = 0
         self.initial_delivery_count = 0
         self.drain = False
-        self.relays_echo = False  # The owner, not the engine, responds to echo requests.
+        self.relays_echo = False  # If set, the owner responds to the peer's echo requests instead of the engine.
         self.echo_requested = False
         self.writing_stopped = False
-        # Sender: transfers may be written before earlier dispositions, which lets those form longer ranges.
+        # Sender: if set, a transfer does not first flush the session's batched dispositions, so that they can grow into
+        # longer ranges.
         self.overtakes_dispositions = False
         # Why the engine detached the link. If our attach is still to be sent, the detach follows it.
         self.error: AmqpError | None = None
-        # Sender: `held` deliveries wait for revoked credit; `unsent` ones were abandoned when the link closed.
+        # Sender: `held` deliveries were queued when the peer revoked their credit, and wait for new credit. `unsent`
+        # ones were abandoned when the link closed.
         self.queued = 0
         self.held: deque[OutgoingTransfer] = deque()
         self.unsent: list[Delivery] = []
         self.awaiting_drain = False
-        # Sender's fast path: the largest frame (-1 disables it), the constant bytes, and their variant for one state.
+        # Sender's fast path: the largest frame (-1 disables the path) and the 13 bytes that are constant for this link.
+        # The `fast_state` fields cache the encoding for the delivery state that was used last.
         self.fast_size = -1
         self.fast_key = b""
         self.fast_state: DeliveryState | None = None
@@ -156,7 +163,8 @@ class Link(Endpoint):
         self.fast_state_tail = b""
         # Receiver: the delivery that is still arriving.
         self.current: Delivery | None = None
-        # The highest limit ever granted. The sender may have used credit before it was revoked.
+        # Receiver: the highest value that `flow` has given `limit`. Transfers up to it are accepted, because the sender
+        # may have used credit before it learned that the credit was revoked.
         self.granted = 0
         # After a local detach, incoming transfers are dropped and their bytes counted.
         self.discarding = False
@@ -374,7 +382,7 @@ class Link(Endpoint):
         self.unsent.clear()
 
     def fail(self, error: AmqpError) -> None:
-        """Detach the link after a protocol error, or because it was stolen."""
+        """Detach the link after a protocol error, or because the peer stole it by attaching the same name again."""
         self.discarding = True
         self.current = None
         if self.allows(LOCAL_CLOSE):
@@ -553,11 +561,11 @@ class Link(Endpoint):
         # The delivery-count is absent if the peer has not seen our attach yet.
         base = self.initial_delivery_count if count is None else count
         left = serial_difference(base, sent) + credit
-        # Negative if the peer revoked credit that queued deliveries had reserved. They wait for more.
+        # Negative if the peer revoked credit that queued deliveries had reserved. They then wait for new credit.
         self.credit = left - self.queued
         self.limit = (sent + left) & _MASK
         if self.held and left > 0:
-            # Held deliveries go back in front of the link's later ones.
+            # Return held deliveries to the session's backlog, ahead of this link's later ones, to keep their order.
             backlog = self.session.backlog
             later = (index for index, item in enumerate(backlog) if item.delivery.link is self and not item.started)
             position = next(later, len(backlog))
@@ -565,7 +573,7 @@ class Link(Endpoint):
                 backlog.insert(position, self.held.pop())
 
     def on_sender_flow(self, count: int | None) -> None:
-        """Apply a sender's flow to this receiver. Draining advances the delivery-count; it never goes back."""
+        """Apply a sender's flow to this receiver. A drain advances the delivery-count; a lower count is ignored."""
         if count is None:
             return
         advance = serial_difference(count, self.delivery_count)
@@ -619,8 +627,8 @@ class Link(Endpoint):
     def _discard_oversize(self, delivery: Delivery, size: int, more: bool) -> None:
         """Discard a frame of a delivery whose payload exceeds max-message-size (Part 2, 2.7.3).
 
-        The first such frame is reported as OVERSIZE. OVERSIZE_ENDED follows at the last frame, or when the connection's
-        discard limit is reached.
+        The first such frame is reported as OVERSIZE. If more frames follow, OVERSIZE_ENDED is reported at the last one,
+        and also when the discarded bytes pass the connection's ``discard_limit``.
         """
         if not more:
             self.current = None

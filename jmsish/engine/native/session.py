@@ -1,11 +1,12 @@
 """The session state machine: flow control windows, unsettled deliveries and links (Part 2, 2.5).
 
 Each window is stored as the transfer-id where it ends and the number of frames left (``incoming_end`` and
-``incoming_left``, ``remote_end`` and ``remote_left``), so that a transfer updates a single number. The incoming
-window is reopened when half of it is used, but only once the output is taken: until then the peer cannot know of it.
+``incoming_left``, ``remote_end`` and ``remote_left``), so that a transfer updates a single number. The incoming window
+is reopened when half of it is used, but not before ``Engine.take_output`` is called, because the peer could not learn
+of the new window any earlier.
 
-Deliveries stay in ``incoming`` or ``outgoing`` until either side settles them, even if their link detaches. Those
-that remain when the session ends are left for the owner to resolve.
+Deliveries stay in ``incoming`` or ``outgoing`` until either side settles them, even if their link detaches. Those that
+remain when the session ends are left for the engine's *owner* (the client or broker) to resolve.
 
 Equal dispositions for consecutive delivery-ids are batched into one range, which is written before the session's
 next frame or when the output is taken.
@@ -74,8 +75,8 @@ __all__ = ["FRAME_HANDLERS", "HANDLE_MAX", "INCOMING_WINDOW", "EngineSession"]
 
 _MASK = 0xFFFFFFFF
 
-# A peer could stall us with disposition ranges that cover many ids but settle nothing. It is allowed this many such
-# lookups per frame (about 50 microseconds), plus this many per delivery over the life of the session.
+# A peer could stall us with disposition ranges that cover many ids but settle nothing. It is allowed a number of such
+# wasted lookups per frame (about 50 microseconds of work), plus a number per delivery over the life of the session.
 FREE_LOOKUPS_PER_FRAME = 1000
 FREE_LOOKUPS_PER_DELIVERY = 4
 
@@ -93,7 +94,8 @@ _DISPOSITION_OVERHEAD = 40
 
 _pack_list32 = Struct(">BII").pack
 
-# The native disposition layout has full-width ids and a state. The bytes around the ids give the role and settlement.
+# The disposition layout that this engine writes: four-byte first and last ids, and a state. The byte before the ids is
+# the role, and the byte after them is the settled flag.
 _unpack_disposition = Struct(">HIBIH").unpack_from
 _ROLES = {0x4170: True, 0x4270: False}
 _SETTLED = {0x4100: True, 0x4200: False}
@@ -159,7 +161,7 @@ class EngineSession(Endpoint):
         self.remote_channel = -1
         self.incoming: dict[int, Delivery] = {}
         self.outgoing: dict[int, Delivery] = {}
-        # Peers may start their delivery-ids at any value.
+        # The id of the first delivery received, once `has_received` is set. Peers may start their ids at any value.
         self.first_incoming_id = 0
         self.has_received = False
         self.links: dict[int, Link] = {}
@@ -183,7 +185,9 @@ class EngineSession(Endpoint):
         self.next_delivery_id = next_outgoing_id
         self.wasted_lookups = 0
         self.backlog: deque[OutgoingTransfer] = deque()  # Deliveries that wait for the peer's window.
-        self.skipped_links: Sequence[Link] = ()  # One per transfer at the front of the backlog that may be overtaken.
+        # The link of each transfer that `write_backlog` skipped and left at the front of the backlog. Messages on other
+        # links may overtake these transfers.
+        self.skipped_links: Sequence[Link] = ()
         # The unwritten range of dispositions: ids from batch_first up to, but excluding, batch_next.
         self.batch_state: DeliveryState | None = None
         self.batch_first = 0
@@ -230,7 +234,7 @@ class EngineSession(Endpoint):
         self.low_mark = frames // 2
 
     def set_waiting(self, waiting: bool) -> None:
-        """Register or unregister a caller that waits for input. The window stays open while there is one."""
+        """Register or unregister a caller that waits for input. While one waits, unread streams never pause input."""
         self.waiters += 1 if waiting else -1
         self.update_backpressure()
 
@@ -465,7 +469,8 @@ class EngineSession(Endpoint):
         if self.incoming_left < window or not self.window_paused:
             self.incoming_left = window
             self.incoming_end = (next_id + window) & _MASK
-        # Use half of the advertised window. Frames allowed earlier may make incoming_left larger than that.
+        # Send the next flow once the peer has used half of the window advertised now. Count down from incoming_left,
+        # which exceeds that window if an earlier flow allowed more frames.
         self.low_mark = self.incoming_left - (window - window // 2)
         return next_id if known else None, window, self.next_outgoing_id, OUTGOING_WINDOW
 
@@ -574,7 +579,8 @@ class EngineSession(Endpoint):
     def write_backlog(self) -> None:
         """Write queued transfers in order, as far as the window and link credit allow.
 
-        A large message that has used up its share of the window is skipped, along with later messages on its link.
+        With window sharing (see ``window_sharing``), a multi-frame message is skipped while such messages have used up
+        their share of the window. Later messages on its link are skipped too, to keep their order.
         """
         backlog, share = self.backlog, self.share
         skipped: list[OutgoingTransfer] = []
@@ -688,8 +694,8 @@ class EngineSession(Endpoint):
         """Update the window and link credit, then send what they allow (Part 2, 2.5.6 and 2.6.7)."""
         fields = read_flow(data, pos, end)
         next_id, window, peer_outgoing_id, _, handle, count, credit, available, drain, echo, properties = fields
-        # Some peers send an inaccurate next-outgoing-id in link flows, so only session flows are checked.
-        # The local count is always right on an ordered connection.
+        # Some peers send an inaccurate next-outgoing-id in link flows, so only session flows are checked. The value is
+        # not otherwise needed, because our own count of frames is always right on an ordered connection.
         if handle is None and serial_difference(peer_outgoing_id, self.next_incoming_id) < 0:
             text = f"flow.next-outgoing-id {peer_outgoing_id} is behind the expected {self.next_incoming_id}"
             raise SessionError(WINDOW_VIOLATION, text)
@@ -721,7 +727,7 @@ class EngineSession(Endpoint):
                 self.write_link_flow(link, echo=False)
 
     def _on_transfer(self, data: bytes, pos: int, end: int) -> None:
-        """Handle a transfer on the general path."""
+        """Handle any transfer that the engine's fast paths for single-frame deliveries did not take."""
         # Even an invalid transfer counts against the window (Part 2, 2.5.6).
         left = self.incoming_left - 1
         if left < 0:
@@ -786,7 +792,7 @@ class EngineSession(Endpoint):
         else:
             raise LinkError(TRANSFER_LIMIT_EXCEEDED, f"delivery {delivery_id} exceeds the credit granted", link)
         if not self.has_received:
-            # A session's first delivery always takes the general path, which spares the fast paths this check.
+            # The fast paths are enabled only after a session's first delivery, so they never need to record its id.
             self.has_received, self.first_incoming_id = True, delivery_id
             for other in self.remote_links.values():
                 other.enable_fast_path()
@@ -867,7 +873,8 @@ class EngineSession(Endpoint):
     def _deliveries_in(self, is_outgoing: bool, first: int, last: int, settled: bool) -> list[Delivery]:
         """Return the unsettled deliveries in a disposition's range.
 
-        A tiny frame can cover a huge range, so the session ends if too many lookups settle nothing.
+        A tiny frame can cover a huge range of ids. To bound the work, the session fails if the peer makes it look up
+        too many ids without settling a delivery.
         """
         span = (last - first) & _MASK
         if span >= 0x80000000 and last < first:
@@ -883,7 +890,7 @@ class EngineSession(Endpoint):
         return found
 
     def discard_frame(self, code: int, data: bytes, pos: int, end: int) -> None:
-        """Ignore a frame, valid or not, that arrives after the session was ended locally."""
+        """Drop a frame, valid or not, that arrives after our end. Report MISSED if it held transactional work."""
         try:
             fields = read_fields(data, pos, end)[0] + [None] * len(TRANSFER_FIELDS)
         except (IndexError, ValueError, StructError):

@@ -20,11 +20,11 @@ _TRANSFER_OVERHEAD = 64
 """Upper bound on the size of a transfer frame, excluding its payload, state and tag."""
 
 OUTPUT_LIMIT = 1 << 20
-"""Segmentation pauses at this many bytes of pending output, so that a large message is not held in memory twice."""
+"""Splitting a message into frames pauses at this many bytes of pending output, so that it is not in memory twice."""
 
 
 class OutgoingTransfer:
-    """A delivery in a session's backlog, with its write position."""
+    """A delivery in a session's backlog (its queue of deliveries still to be written), with its write position."""
 
     __slots__ = ("_head", "_start", "delivery", "offset", "started")
 
@@ -64,7 +64,8 @@ class OutgoingTransfer:
         """Write the next frame and return whether it was the last."""
         if not self.started:
             self._assign_id(session)
-        # `more` is one byte whether true or false. Link.send has checked that some payload fits.
+        # Measure the performative with `more` set; that flag is one byte whether true or false. Link.send has checked
+        # that the performative leaves room for some payload.
         engine, performative = session.engine, transfer_performative(self.delivery, not self.started, True)
         room = engine.max_frame_out - 8 - len(performative) - engine.backend.size_margin
         remaining = size - self.offset
@@ -75,7 +76,7 @@ class OutgoingTransfer:
         return last
 
     def _part(self, size: int) -> bytes:
-        """Return the next ``size`` bytes. A slice that covers the whole payload is not a copy."""
+        """Return the next ``size`` bytes. If they are the whole payload, Python does not copy it."""
         head, payload = self._head, self.delivery.payload
         position = self.offset - len(head)
         if position >= 0:
@@ -85,7 +86,7 @@ class OutgoingTransfer:
         return part + payload[self._start : self._start + size - len(part)]
 
     def _assign_id(self, session: EngineSession) -> None:
-        """Assign the delivery-id. Doing so at the first frame ensures that no id is skipped."""
+        """Assign the delivery-id. Waiting until the first frame means that an abandoned delivery leaves no gap."""
         delivery = self.delivery
         delivery_id = session.next_delivery_id
         session.next_delivery_id = (delivery_id + 1) & _MASK
@@ -108,7 +109,7 @@ class OutgoingTransfer:
 class OutgoingStream(OutgoingTransfer):
     """A delivery whose payload is supplied one frame at a time. Uses one credit.
 
-    Only one part is held: if :meth:`put` returns False, wait for SENT before supplying the next.
+    Only one part is held: if :meth:`put` returns False, wait for the SENT event before supplying the next.
     """
 
     __slots__ = ("_pending", "_last", "session", "waiting")

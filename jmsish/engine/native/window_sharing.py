@@ -1,13 +1,13 @@
 """Keeps large messages from filling a session window that small messages also need.
 
-A window counts frames of any size. A narrow one slows small messages, a wide one buffers too much of an unread stream,
-and pausing it stalls the whole session. Peers that both set :data:`SHARED_WINDOWS` therefore follow two rules, which
-are compatible with Part 2, 2.5.6:
+A window counts frames, whatever their size. A narrow window slows small messages, a wide one lets too much of a large
+message pile up unread at the receiver, and closing the window stalls the whole session. Peers that both set
+:data:`SHARED_WINDOWS` therefore follow two rules, which are compatible with Part 2, 2.5.6:
 
-- The sender has at most :data:`MAX_LARGE_FRAMES` frames of multi-frame deliveries that the peer's last flow has not
-  counted. Messages on other links overtake a delivery that waits for this reason.
-- The receiver sends a flow after half that many frames. To pause large messages only, it advertises at most half of
-  its widest window.
+- The sender has at most :data:`MAX_LARGE_FRAMES` frames of large (multi-frame) messages in flight, that is, not yet
+  covered by the next-incoming-id of the peer's flow. Messages on other links overtake one that waits for this reason.
+- The receiver sends a flow after half that many frames. To pause only the large messages, it advertises at most half
+  of the widest window that it has advertised so far.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class WindowShare:
     __slots__ = ("received", "is_narrow", "sent_narrow", "in_flight", "widest")
 
     def __init__(self, window: int = 0) -> None:
-        self.in_flight: deque[int] = deque()  # Transfer-ids that the peer has not counted yet.
+        self.in_flight: deque[int] = deque()  # Ids of large-message frames sent but not yet covered by a peer's flow.
         self.widest = window  # The largest window that the peer has advertised.
         self.is_narrow = False  # The peer has halved its window to pause large messages.
         # Large-message frames received since our last flow, and whether that flow paused them.
