@@ -19,7 +19,7 @@ from jmsish.codec.states import AmqpError, DeliveryState, Modified, Transactiona
 MAX_ADDED_BYTES: Final = 1 << 20
 """Bytes of annotations that one disposition may add, summed over all its messages."""
 MIN_COST_BYTES: Final = 512
-"""Each message counts as at least this many bytes, for the work of re-encoding it."""
+"""Each message counts as at least this many bytes toward ``MAX_ADDED_BYTES``, for the work of re-encoding it."""
 MAX_DEFAULT_ANNOTATION_BYTES: Final = 256
 """Limit on the annotations in a default outcome."""
 MAX_UNSETTLED_WITH_ANNOTATIONS: Final = 2000
@@ -32,7 +32,10 @@ def annotations_size(outcome: DeliveryState | None) -> int:
 
 
 def annotation_limit_error(state: DeliveryState | None, messages: int) -> AmqpError | None:
-    """Return an error if applying ``state`` to this many messages would add too much, else None."""
+    """Return an error if applying ``state`` to this many messages would exceed ``MAX_ADDED_BYTES``, else None.
+
+    A disposition for a single message is always allowed.
+    """
     size = annotations_size(state.outcome if isinstance(state, TransactionalState) else state)
     if not size or messages * max(size, MIN_COST_BYTES) <= MAX_ADDED_BYTES or messages == 1:
         return None
@@ -52,7 +55,10 @@ def check_default_annotations(outcome: DeliveryState | None) -> None:
 
 
 def unsettled_limit(default: DeliveryState | None, limit: int) -> int:
-    """Return how many messages a link may leave unsettled, given the configured ``limit`` (0 for none)."""
+    """Return how many messages a link with the ``default`` outcome may leave unsettled.
+
+    ``limit`` is the configured limit, or 0 for none. It is lowered if the default outcome adds annotations.
+    """
     return min(limit or maxsize, MAX_UNSETTLED_WITH_ANNOTATIONS if annotations_size(default) else maxsize)
 
 
@@ -67,7 +73,10 @@ def for_delivery(payload: bytes, count: int, expires: float, now: float) -> byte
 
 
 def head_for_delivery(payload: bytes, count: int, expires: float, now: float) -> tuple[bytes, int]:
-    """Like :func:`for_delivery` without copying: return the new header and the offset at which the rest starts."""
+    """Like :func:`for_delivery` without copying: return the new header and the offset at which the rest starts.
+
+    Return ``(b"", 0)`` if the message can be sent unchanged.
+    """
     header, rest = split_header(payload)
     if header is not None and header.ttl is not None and expires:
         remaining = max(0, round((expires - now) * 1000))
@@ -78,7 +87,7 @@ def head_for_delivery(payload: bytes, count: int, expires: float, now: float) ->
 
 
 def reset_header(payload: bytes) -> bytes:
-    """Clear the time to live and delivery count of a message that moves to another queue."""
+    """Return the message with its time to live and delivery count cleared, for dead-lettering."""
     header, rest = split_header(payload)
     if header is None or (header.ttl is None and not header.delivery_count):
         return payload

@@ -1,9 +1,9 @@
 """Match application properties against the bindings of a headers exchange.
 
 * ``x-match`` is required and must be ``all`` or ``any`` (case-insensitive). Other ``x-`` arguments are ignored.
-* An entry without a value tests for presence.
+* Every other argument names a property and its required value. None requires only that the property is present.
 * Numbers compare by value regardless of width. Booleans equal only booleans.
-* ``any`` with no entries matches nothing.
+* ``any`` with no such arguments matches nothing.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _MIN_INTEGER, _MAX_INTEGER = -(1 << 63), (1 << 64) - 1
 
 
 class Marker(Enum):
-    """Markers that equal only themselves, unlike Python's ``True == 1``."""
+    """Stand-ins for values that need special comparison. Booleans need them because ``True == 1`` in Python."""
 
     TRUE = "true"
     FALSE = "false"
@@ -41,11 +41,14 @@ class Criteria:
 
     match_all: bool
     entries: tuple[tuple[str, Any], ...]
-    """Property names, sorted, with their comparable values."""
+    """Pairs of property name and required value, sorted by name. See :func:`comparable` for the form of a value."""
     shape: tuple[tuple[str, bool], ...] = field(compare=False)
-    """Each name and whether it only tests presence. Bindings of the same shape share a lookup table."""
+    """Each property name, and whether the binding only requires that property to be present.
+
+    Bindings of the same shape share a lookup table.
+    """
     values: tuple[Any, ...] = field(compare=False)
-    """The values to compare, in the order of ``shape``."""
+    """The required values in the order of ``shape``, omitting the properties that only need to be present."""
 
     @classmethod
     def parse(cls, arguments: Mapping[str, Any]) -> Criteria:
@@ -106,7 +109,7 @@ def comparable(value: Any) -> Any:  # hot path: runs for every inspected propert
 
 
 PropertyReader = Callable[[bytes], "dict[str, Any]"]
-"""Extracts selected application properties from a message, as comparable values."""
+"""Takes an encoded message and returns selected application properties, converted by :func:`comparable`."""
 
 
 def property_reader(names: frozenset[str]) -> PropertyReader:

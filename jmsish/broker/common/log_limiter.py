@@ -34,7 +34,11 @@ class LogRateLimiter:
         self._windows: dict[str, _Window] = {}
 
     def admit(self, category: str, now: float) -> str | None:
-        """Return the suffix (often empty) to append to a record, or None if the record must be suppressed."""
+        """Return None if a log record must be suppressed, otherwise the text to append to it.
+
+        The text reports how many records of the category were suppressed since the last one logged, and is empty if
+        none were.
+        """
         window = self._windows.get(category)
         if window is None:
             window = self._windows[category] = _Window(now)

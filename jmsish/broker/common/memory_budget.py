@@ -10,15 +10,25 @@ from sys import maxsize
 from typing import Final
 
 MESSAGE_OVERHEAD: Final = 200
-"""Bytes charged per message besides its size. The real cost ranges from 50 to 400, with an expiry or a group."""
+"""Bytes charged per message on top of its encoded size.
+
+The real overhead ranges from 50 bytes for a plain message to 400 for one with an expiry or a group.
+"""
 DEFAULT_SHARE: Final = 3
 """By default messages get a third of the available memory. Receiving a message briefly needs twice its size."""
 _MEASUREMENTS: Final = 16
-"""The least number of measurements while the budget fills up, so that the store's cache shrinks in time."""
+"""One measurement grants at most the limit divided by this number.
+
+The store's cache of message bodies is trimmed at each measurement, so it shrinks before the budget is full.
+"""
 
 
 class MemoryBudget:
-    """The limit and current usage, in bytes. A ``configured`` or ``available`` value of 0 means unlimited."""
+    """The memory limit for messages and their current usage, in bytes.
+
+    ``configured`` is ``limits.max_memory``. If it is None, the limit is a share of ``available``, the memory that the
+    process may use. For both, 0 means unlimited.
+    """
 
     __slots__ = ("headroom", "held", "limit", "process_limit", "queued")
 
@@ -35,11 +45,14 @@ class MemoryBudget:
         self.held = 0
         """Bytes of messages in open transactions or waiting at frozen exchanges."""
         self.headroom = 0
+        """Bytes that may still arrive before the next measurement. Incoming links subtract each message from it."""
 
     def admit(self, size: int, queued: int, store_overhead: int, *, stored: bool) -> bool:
-        """Record a measurement and return whether a message of ``size`` bytes fits.
+        """Record a measurement, grant new headroom and return whether a message of ``size`` bytes fits.
 
-        A ``stored`` message need only fit ``process_limit``, because its body can be dropped from memory later.
+        ``queued`` is the bytes of queued messages that exist only in memory, and ``store_overhead`` the memory that the
+        store cannot free. ``stored`` means that the message will be written to disk. It then need only fit
+        ``process_limit``, because its body can be dropped from memory later.
         """
         self.queued = queued
         used = queued + self.held + size + MESSAGE_OVERHEAD

@@ -18,7 +18,10 @@ SUBSCRIPTION: Final = "jmsish.subscription."
 
 
 def check_text(name: object, what: str) -> None:
-    """Raise ``ValueError`` unless the name is a non-empty string that can be encoded."""
+    """Raise ``ValueError`` unless the name is a non-empty string that can be encoded as UTF-8.
+
+    ``what`` describes the named object in the error, for example "a virtual host".
+    """
     if not isinstance(name, str) or not name:
         raise ValueError(f"{what} needs a name, not {name!r}")
     if any("\ud800" <= char <= "\udfff" for char in name):

@@ -1,8 +1,8 @@
 """Timers, and long jobs that run in batches so that other connections stay responsive.
 
-One event, such as a disposition, a closing connection or an expiry timer, can affect 100,000 messages. Such work is
-a *job*. Each call of `Broker.step` runs one batch of one or two milliseconds, shared among all jobs.
-While work remains the broker reports ``unfinished``, and the driver reads new input before it calls the next step.
+One event, such as a disposition, a closing connection or an expiry timer, can affect 100,000 messages. Such work is a
+*job*. Each call of `Broker.step` spends one or two milliseconds on jobs, shared among all of them. While work remains,
+`Broker.unfinished` is true, and the driver reads new input before it calls the next step.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from itertools import count
 from typing import Final, Protocol
 
 BATCH_SIZE: Final = 1000
-"""Work per step over all jobs, in messages. One message takes one to four microseconds."""
+"""The *budget*: how many messages all jobs together may process in one step. One takes one to four microseconds."""
 
 MIN_BATCH: Final = 50
-"""Smallest share that a job gets when several are running."""
+"""Smallest share of the budget, in messages, that a job gets when several are running."""
 
 DEAD_LETTER_COST: Final = 10
 """Dead-lettering re-encodes a message, so it counts as this many messages against a job's budget."""
@@ -27,7 +27,7 @@ class Job(Protocol):
     """Work that can be done in batches."""
 
     def run_batch(self, budget: int) -> int:
-        """Process about ``budget`` messages and return the actual cost. Return 0 when the job is complete."""
+        """Process about ``budget`` messages and return the budget actually used. Return 0 when the job is complete."""
 
 
 class JobScheduler:
@@ -47,13 +47,13 @@ class JobScheduler:
         self._jobs.append(job)
 
     def start(self, job: Job) -> None:
-        """Start a job now. Unfinished work continues in later steps."""
+        """Start a job now, with what is left of this step's budget. Unfinished work continues in later steps."""
         self._jobs.append(job)  # queued first, so that it continues after an exception
         if self._run(job, self._budget):
             self._jobs.remove(job)
 
     def run_batch(self) -> None:
-        """Run the batch for a new step."""
+        """Begin a new step: reset the budget and run the jobs in turn until it is used up or all are complete."""
         self._budget = self.size
         while self._jobs and self._budget > 0:
             job = self._jobs[0]
@@ -114,9 +114,10 @@ class TimerService(Protocol):
 
 
 class Timers:
-    """A deadline heap. Targets must tolerate a call that is no longer needed.
+    """Pending timers, in a heap ordered by deadline. A target must tolerate a timer that it no longer needs.
 
-    The heap holds only numbers, so a cancelled target is freed at once, however distant its deadline.
+    The heap holds timer numbers instead of targets, so a cancelled target is freed at once, however distant its
+    deadline.
     """
 
     def __init__(self) -> None:

@@ -19,7 +19,7 @@ MAX_SELECTOR_SIZE: Final = 8192
 MAX_SIZE_PER_CONNECTION: Final = 1 << 19
 """Limit for all selectors of a connection: 50 characters for each of 10,000 links."""
 _CHARS_PER_COST_UNIT: Final = 16
-"""Evaluating this many characters costs as much as reading the message's properties."""
+"""Evaluating this many characters of a selector takes as long as reading a message's properties (one cost unit)."""
 _LITERALS_AND_COMMAS: Final = re.compile(r"'[^']*'|,")
 
 
@@ -29,7 +29,7 @@ def selector_size(text: str | None) -> int:
 
 
 def selector_cost(size: int) -> int:
-    """Return the relative cost of evaluating a selector of this size."""
+    """Return the cost of testing one message against a selector of this size. Reading its properties costs 1."""
     return 1 + size // _CHARS_PER_COST_UNIT
 
 
@@ -44,7 +44,7 @@ def parse_selector(text: str | None) -> Selector | None:
 
 
 def check_selector_quota(used: int, size: int) -> None:
-    """Reject a selector that would take a connection, whose selectors total ``used``, over its limit."""
+    """Reject a new selector of ``size`` if it exceeds the connection's limit together with the ``used`` size so far."""
     if size and used + size > MAX_SIZE_PER_CONNECTION:
         text = f"the selectors of a connection may total at most {MAX_SIZE_PER_CONNECTION} characters"
         raise Rejection(RESOURCE_LIMIT_EXCEEDED, text)

@@ -20,7 +20,7 @@ T = TypeVar("T")
 ONE: Final = "*"
 ANY: Final = "#"
 MAX_WORDS: Final = 256
-"""Limit for patterns and keys. It bounds the cost of matching hostile input."""
+"""Most words in a pattern or key. The limit bounds the cost of matching hostile input."""
 
 
 def words_of(key: str) -> list[str]:
@@ -29,9 +29,10 @@ def words_of(key: str) -> list[str]:
 
 
 def normalised(pattern: str) -> str:
-    """Return the canonical form of a pattern, in which a run of wildcards ends with its only ``#``, if it has one.
+    """Return the canonical form of a pattern, which matches the same keys.
 
-    For example, ``a.#.*.#`` becomes ``a.*.#``.
+    In each run of consecutive wildcards, all ``#`` are merged into one, which is moved to the end of the run. For
+    example, ``a.#.*.#`` becomes ``a.*.#``.
 
     Raises:
         ValueError: The pattern has more than 256 words.
@@ -163,9 +164,10 @@ def _rebuild_path(path: list[tuple[Node[T], str]], node: Node[T]) -> Node[T]:
 def find_matches(root: Node[T], key: str) -> list[T]:  # hot path: runs for every key that is not cached
     """Return each item whose pattern matches the key, once.
 
-    A node has one parent, so ordinary nodes cannot be reached twice in a step. A ``#`` node is reached whenever its
-    parent is and stays active afterwards, so those are deduplicated. Normalised patterns never have two ``#`` in a
-    row.
+    For each word of the key, the search advances all nodes that match the key so far. A node has one parent, so an
+    ordinary node cannot be reached twice for the same word. A ``#`` node is reached whenever its parent is, and stays
+    active for all later words, so ``seen`` keeps it from being added twice. The search relies on normalised patterns,
+    which never have two ``#`` in a row.
     """
     current = [root]
     hash_nodes: list[Node[T]] = []
@@ -210,8 +212,9 @@ def matcher(pattern: str) -> Callable[[str], bool]:
 def covers(pattern: str, other: str) -> bool:
     """Return whether ``pattern`` matches every key that ``other`` matches.
 
-    The test is conservative: it may return False if both patterns mix wildcards. ``other`` is matched like a key,
-    except that only ``#`` matches its ``#`` and only a wildcard matches its ``*``.
+    The test is conservative: if both patterns mix wildcards, it may return False although the answer is True. ``other``
+    is matched as if it were a key, except that a ``#`` in it is matched only by ``#``, and a ``*`` only by ``*`` or
+    ``#``.
     """
     steps = words_of(pattern)
     reached = _after_hashes(steps, {0})

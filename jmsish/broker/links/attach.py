@@ -55,7 +55,10 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class PendingAttach(Waiter):
-    """An attach that waits for a frozen exchange to thaw. If the link ends first, no subscription is created."""
+    """The temporary handler of a link whose attach must wait until an exchange is no longer frozen.
+
+    If the link ends first, no subscription is created.
+    """
 
     __slots__ = ("_answer", "_connection", "_flow", "_link", "created_node", "ended")
     kind: ClassVar[int] = WRITER
@@ -77,9 +80,10 @@ class PendingAttach(Waiter):
         return self._link.is_sender
 
     def wait(self, gate: Gate) -> Any:
-        """Wait at the frozen exchange's gate, and return the link's handler.
+        """Join the waiters at ``gate``, which holds back traffic for a frozen exchange, and return the link's handler.
 
-        If the gate opens at once, the attach is answered during this call and the link's final handler is returned.
+        The handler is normally this object. If the gate opens at once, the attach is answered during this call and the
+        link's final handler is returned.
         """
         self._link.context = self
         self._connection.broker.freezes.wait(self, gate)
@@ -122,7 +126,7 @@ class PendingAttach(Waiter):
         self.lost()
 
     def lost(self) -> None:
-        """Stop waiting."""
+        """Stop waiting for the exchange, because the link, its session or its connection has ended."""
         self.leave_queue()
         self.ended = True
 
@@ -139,7 +143,7 @@ class LookupLink:
         self.ended = False
 
     def flowed(self) -> None:
-        """Close the link if it grants credit, since it cannot receive."""
+        """Close the link if the peer grants credit, since a lookup link delivers no messages."""
         if self._link.credit > 0:
             self.ended = True
             self._link.detach(closed=True, error=AmqpError(NOT_ALLOWED, "to receive, attach with a source"))
@@ -175,8 +179,9 @@ DURABLE: Final = "durable"
 BINDING_FILTERS: Final = {f"legacy-amqp-{type}-binding": type for type in (DIRECT, TOPIC, HEADERS)}
 """Capabilities with which some clients probe whether a filter suits the exchange type."""
 
-# Standard described types that are not outcomes: performatives, error, received, termini, lifetime policies,
-# coordinator, declare, discharge, transactional-state, SASL frames and message sections.
+# Descriptors of the standard AMQP types that are not outcomes: performatives, error, received, termini, lifetime
+# policies, coordinator, declare, discharge, transactional-state, SASL frames and message sections. As a default outcome
+# these are invalid, whereas an unknown descriptor may be an extension outcome.
 _NON_OUTCOME_CODES: Final = (
     frozenset(range(0x10, 0x19)) | {0x1D, 0x23, 0x28, 0x29} | frozenset(range(0x2B, 0x35))
     | frozenset(range(0x40, 0x45)) | frozenset(range(0x70, 0x79))
@@ -268,7 +273,7 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
 
 
 def _attach_to_queue(connection: LinkHost, link: Link, queue: Queue, copies: bool, filters: Filters) -> OutgoingLink:
-    """Create a consumer or browser for a queue addressed by name."""
+    """Create a consumer, or a browser if ``copies`` is true, for a queue addressed by name."""
     subscription = _check_reader(connection, queue, copies)
     consumer = _create_consumer(connection, link, queue, copies=copies, selects=filters.selects)
     consumer.subscription, consumer.by_name = None if copies else subscription, True
@@ -304,7 +309,10 @@ def _create_consumer(
 
 
 def _check_reader(connection: LinkHost, queue: Queue, copies: bool) -> Subscription | None:
-    """Enforce exclusive access to temporary queues and unshared subscriptions. Return the queue's subscription."""
+    """Enforce exclusive access to temporary queues and unshared subscriptions.
+
+    Return the subscription that owns the queue, or None. ``copies`` means that the link is a browser.
+    """
     if queue.owner is not None and queue.owner is not connection:
         raise Rejection(RESOURCE_LOCKED, f"only the connection that created {queue.name!r} may receive from it")
     subscription = connection.broker.nodes.subscriptions.of(queue)
@@ -341,7 +349,7 @@ def _subscribe(
 
 def _granted_source(connection: LinkHost, source: Source, filters: Filters, resolved: _ResolvedTerminus) -> Source:
     """Return the source for the broker's attach, with the settings that are in effect."""
-    # A subscription always gets its own copy. Queue messages move unless the link is a browser.
+    # The distribution mode is "copy" for a topic, where each subscription gets its own copy, and for a browser.
     default_mode = "copy" if isinstance(resolved.node, Topic) else "move"
     return replace(
         source,
@@ -477,7 +485,7 @@ def _granted_capabilities(
 ) -> tuple[str, ...]:
     """Return the requested capabilities that the node supports.
 
-    ``supported_by_exchange`` lists further capabilities, which are granted unless the node is a queue.
+    Those in ``supported_by_exchange`` are granted for an exchange or an anonymous target, but not for a queue.
     """
     named = node.exchange if isinstance(node, Topic) else node
     kind = TOPIC if isinstance(node, Topic) else QUEUE
@@ -495,7 +503,10 @@ def _granted_capabilities(
 
 
 def _unroutable_policy(target: Target) -> str | None:
-    """Return the sender's choice for unroutable messages, or None if it made none or conflicting ones."""
+    """Return whether the target's capabilities ask to ``DISCARD`` or ``REJECT`` unroutable messages.
+
+    Return None if they ask for neither or both.
+    """
     choices = {UNROUTABLE[name] for name in target.capabilities if name in UNROUTABLE}
     return choices.pop() if len(choices) == 1 else None
 

@@ -1,7 +1,7 @@
 """Enforce a connection's permissions on links: their number, their addresses and the messages they carry.
 
-Most checks run once, at attach. Two run per message, and only if the permissions require it: the destination on an
-anonymous link, and the user id.
+Most checks run once, at attach. Two run per message, and only if the permissions require it: the check of the address
+in a message sent on an anonymous link, and the check of a message's user-id.
 
 Addresses are checked exactly as the peer wrote them (``orders``, ``prices``, ``prices/eu.fr``). Coordinator links
 are always allowed and not counted. The management node has its own permission, ``may_manage``. A connection may
@@ -54,12 +54,12 @@ class LinkDenied(Rejection):
 
 
 def should_log(denials: int) -> bool:
-    """Return whether to log this occurrence: the first ten, then the 100th, the 1,000th and so on."""
+    """Return whether to log a connection's nth denial: the first ten, then the 100th, the 1,000th and so on."""
     return denials <= ALWAYS_LOGGED or 10 ** (len(str(denials)) - 1) == denials
 
 
 def record_link_denied(connection: PolicySubject, link: Link, denied: Rejection) -> None:
-    """Count and log a denied link. The peer controls names and frequency, so both are limited in the log."""
+    """Count and log a denied link. To keep a peer from flooding the log, shorten names and log only some denials."""
     permissions = connection.permissions
     connection.broker.denials.link_denied(permissions.vhost, sender=not link.is_sender)
     connection.links_denied = denials = connection.links_denied + 1
@@ -75,7 +75,7 @@ def record_link_denied(connection: PolicySubject, link: Link, denied: Rejection)
 
 
 def record_session_denied(connection: PolicySubject, count: int) -> None:
-    """Count and log a session that was denied because the connection already has ``count``."""
+    """Count and log a session that was denied because the connection already has ``count`` sessions."""
     permissions = connection.permissions
     connection.broker.denials.session_denied(permissions.vhost)
     connection.sessions_denied = denials = connection.sessions_denied + 1
@@ -135,8 +135,9 @@ def check_source(connection: AddressSubject, source: Source) -> None:
 def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[SubscriptionBinding]) -> None:
     """Require permission for the bindings that a subscription's filters add to its address.
 
-    Permission for a whole exchange covers any binding. Fanout and headers exchanges ignore keys, so an address with
-    a key needs permission for the whole exchange.
+    Permission for a whole exchange (``prices``) covers any binding. Fanout and headers exchanges ignore routing keys,
+    so even an address with a key (``prices/eu``) can receive all their messages. It therefore needs permission for the
+    whole exchange.
     """
     exchange, sources = topic.exchange, connection.permissions.sources
     if topic.key is None or sources(exchange.name) or connection.temporaries.owns(exchange.name):
@@ -151,15 +152,16 @@ def check_bindings(connection: AddressSubject, topic: Topic, bindings: Sequence[
 def check_superseded(connection: AddressSubject, name: str, spec: SubscriptionSpec) -> None:
     """Require permission to replace a subscription, which discards its messages.
 
-    Subscription names are scoped by container id, which any client can choose. The client must therefore be allowed
-    to receive the messages that would be lost.
+    Subscription names are scoped by container id, which any client can choose, so the subscription may be another
+    user's. The client must therefore be allowed to receive the messages that would be lost. ``spec`` describes the
+    existing subscription.
     """
     if not all(may_receive_key(connection, spec.exchange, binding.key) for binding in spec.bindings):
         raise LinkDenied(f"not permitted to replace the subscription {name!r} to {spec}")
 
 
 def may_receive_key(connection: AddressSubject, exchange: Exchange, key: str) -> bool:
-    """Return whether the connection may bind to an exchange with this key."""
+    """Return whether the connection may receive the messages that an exchange routes with this binding key."""
     sources = connection.permissions.sources
     if sources(exchange.name) or connection.temporaries.owns(exchange.name):
         return True

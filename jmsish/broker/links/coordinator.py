@@ -50,20 +50,23 @@ class ControlLink:
         self._link = link
         self._transactions: dict[bytes, Transaction] = {}
         self._held_responses: deque[tuple[Delivery, DeliveryState]] = deque()
-        """Responses that wait until a transfer acquired in a rolled-back transaction has been aborted."""
+        """Responses that must wait until the broker has sent the abort of a partly sent message.
+
+        A rollback aborts such a message if it was being delivered within the transaction (AMQP 4.4.3).
+        """
         self._parked_commits: dict[Transaction, None] = {}
         """Transactions whose commit waits for messages parked at a frozen exchange."""
         self._commits_in_store = 0
-        """Commits that wait for the store."""
+        """The number of commits that wait for the store to sync."""
         self._deferred_declares: list[tuple[Delivery, DeliveryState]] = []
-        """Responses to declares that were pipelined behind those commits."""
+        """Responses to declares that arrived while a commit was waiting for the store. They follow its response."""
         self.ended = False
         """The link is detached, and transfers still in flight are dropped."""
         self.capabilities: tuple[str, ...] = CAPABILITIES
         self.credit = _CREDIT
 
     def attach(self) -> None:
-        """Attach with the supported capabilities, regardless of those requested."""
+        """Answer the attach with all of the coordinator's capabilities, regardless of those requested."""
         link = self._link
         link.rcv_settle_mode = link.remote_rcv_settle_mode
         link.attach(source=link.remote_source, target=Coordinator(self.capabilities))
@@ -164,8 +167,8 @@ class ControlLink:
 
     def _confirm_commit(self, delivery: Delivery, transaction: Transaction) -> None:
         self._answer(delivery, ACCEPTED)
-        # Unsettled posts now show their applied outcome (AMQP 4.4.4.1). The discharge response goes first, because some
-        # clients treat the next disposition as that response, regardless of its delivery id.
+        # Send the final outcome of each post that is still unsettled (AMQP 4.4.4.1). The discharge response goes first,
+        # because some clients treat the next disposition as that response, regardless of its delivery id.
         for posted, outcome in transaction.deliveries:
             if not posted.remote_settled and not posted.link.writing_stopped:
                 posted.link.session.disposition(posted, outcome, settled=False)

@@ -1,8 +1,9 @@
 """Incoming links: messages from one sender to a queue, a topic, or the address in each message (anonymous relay).
 
-Deliveries for a frozen exchange are parked, unsettled, in arrival order across all links. They use up their link's
-credit, which bounds the memory that a freeze can hold. Messages from one link to one exchange never overtake each
-other: if the first waits further along its route, at a bound or alternate exchange, the others wait behind it.
+A delivery for a frozen exchange is *parked*: it stays unsettled until the freeze ends (the *thaw*). Parked deliveries
+resume in arrival order across all links. They use up their link's credit, which bounds the memory that a freeze can
+hold. Messages from one link to one exchange never overtake each other: if the first is parked further along its route,
+at a bound or alternate exchange, the others wait behind it.
 
 A *post* is a message sent in a transaction. A *blocking queue* (``overflow="block"``) withholds credit while it is
 full. A *request node* is a built-in address, such as ``$management``, that executes messages instead of queueing them.
@@ -95,7 +96,7 @@ class ParkedDelivery(Waiter):
             link.detach(AmqpError("amqp:internal-error", "internal broker error; see the broker's log"))
 
     def leave(self) -> None:
-        """Stop waiting, and let the transaction continue."""
+        """Stop being parked. If the transaction's commit was waiting only for this message, it continues."""
         self.leave_queue()
         backlog = self._backlog
         if backlog and backlog[0] is self:
@@ -114,7 +115,7 @@ class ParkedDelivery(Waiter):
 
     @property
     def survives_detach(self) -> bool:
-        """Whether the message survives a detach, as pre-settled and transactional ones do."""
+        """Whether the message stays parked after its link detaches, as pre-settled and transactional ones do."""
         return self.delivery.remote_settled or self.transaction is not None
 
     def forget(self) -> None:
@@ -131,10 +132,10 @@ class ParkedDelivery(Waiter):
 CREDIT: Final = 1000
 """Credit granted to a sender, replenished when half is used."""
 SMALL_CREDIT: Final = 10
-"""The reduced credit for two kinds of target.
+"""The credit granted instead of ``CREDIT`` for a blocking queue with a byte limit, and for a request node.
 
-At a blocking queue with a byte limit, it bounds how far senders can exceed the limit. At a request node, it keeps one
-peer from monopolising the broker.
+At the queue, it bounds how far senders can exceed the limit. At a request node, it keeps one peer from monopolising the
+broker.
 """
 
 _INVALID_STATE: Final = AmqpError("amqp:invalid-field", "the state of a transfer must be transactional-state or absent")
@@ -161,7 +162,7 @@ class IncomingLink:
         self._recent: tuple[Queue, ...] = ()
         """The queues that recent messages went to. They determine credit when the link has no fixed destination."""
         self._blocked_on: list[Queue] | None = None
-        """Full queues that will call back when they have space."""
+        """Full blocking queues that will call :meth:`top_up` when they have space."""
         self.queue = queue
         self.topic = topic
         """If both ``queue`` and ``topic`` are None, each message carries its address."""
@@ -173,9 +174,9 @@ class IncomingLink:
         """Parked deliveries in arrival order, by the exchange they were sent to."""
         self.parked_count = 0
         self.unroutable: str | None = None
-        """Overrides the exchange's policy for unroutable messages."""
+        """The sender's choice for messages that match no binding. If set, it overrides the exchange's policy."""
         self.sink: Sink | None = None
-        """Set if the target is a request node."""
+        """The destination that executes the link's messages if its target is a request node, otherwise None."""
         if queue is not None:
             if queue.producers is EMPTY:
                 queue.producers = {}
@@ -186,9 +187,10 @@ class IncomingLink:
     # --- credit
 
     def top_up(self) -> None:
-        """Grant credit, unless a blocking queue is full. Such a queue calls again when it has space.
+        """Replenish the sender's credit, unless a blocking queue is full. That queue calls this once it has space.
 
-        Runs after a batch of input, when the engine's credit and the queue's depth both reflect the same messages.
+        After input, this runs only once all pending engine events are handled. Until then, the engine has deducted
+        credit for messages that are not yet counted in the queue's depth.
         """
         self._needs_top_up = False
         if self._blocked_on:
@@ -220,7 +222,7 @@ class IncomingLink:
         self._connection.schedule_output()
 
     def _credit_for(self, queue: Queue) -> int:
-        """Return the credit that a blocking queue allows. If it is full, register for a callback."""
+        """Return the credit that a blocking queue allows. If it is full, ask it to call :meth:`top_up` later."""
         if queue.is_full:
             if queue.blocked_producers is None:
                 queue.blocked_producers = []
@@ -236,7 +238,10 @@ class IncomingLink:
         return credit
 
     def _target_queues(self, topic: Topic | None) -> Iterable[Queue]:
-        """Return the queues bound to the link's key, or else those that recent messages went to."""
+        """Return the queues that the routing key in the link's address can reach.
+
+        If those are not known in advance, return the queues that recent messages went to.
+        """
         queues = None if topic is None or topic.key is None else topic.exchange.reachable_queues(topic.key)
         return [queue for queue in self._recent if not queue.deleted] if queues is None else queues
 
@@ -304,7 +309,7 @@ class IncomingLink:
         else:
             if not delivery.remote_settled:
                 self._answer(delivery, ACCEPTED)
-            if self._storing == CREDIT - 1:  # credit was withheld until now
+            if self._storing == CREDIT - 1:  # top_up grants nothing while CREDIT or more wait for the store
                 self.top_up()
 
     def _check_memory(self, target: Sink, payload: bytes) -> None:
@@ -346,7 +351,10 @@ class IncomingLink:
         return routed
 
     def _remember(self, queues: Iterable[Queue]) -> None:
-        """Track the limited queues that an anonymous link has sent to since credit was last granted."""
+        """Add an anonymous link's destinations to ``_recent``, which starts afresh after each top-up of credit.
+
+        Only queues that can refuse a message (``Queue.limited``) are kept, since the others never restrict credit.
+        """
         limited = [queue for queue in queues if queue.limited]
         if self._recent and not self._needs_top_up:
             self._recent = ()
@@ -411,7 +419,10 @@ class IncomingLink:
             self._answer_in_transaction(transaction, delivery, ACCEPTED)
 
     def _transaction_of(self, state: TransactionalState, delivery: Delivery) -> Transaction | None:
-        """Return the transfer's transaction. If it is unknown or ambiguous, close the link and drop the message."""
+        """Return the transfer's transaction.
+
+        If the transaction is unknown, or the delivery's frames name different ones, close the link and return None.
+        """
         transaction = self._connection.transactions.get(state.txn_id)
         if transaction is None:
             self.detach(AmqpError(UNKNOWN_ID, "the transfer names a transaction that this connection does not have"))
@@ -445,8 +456,12 @@ class IncomingLink:
     ) -> None:
         """Reject a message, or close the link with the error if the sender cannot receive that outcome.
 
-        A pre-settled post that fails makes its transaction rollback-only. An unsettled one just gets the outcome.
-        ``allowed=False`` forces the close, and ``released`` prefers that outcome if the source supports it.
+        A post that is rejected with an outcome leaves its transaction intact. If no outcome can be sent, the
+        transaction becomes rollback-only. For a pre-settled post, that replaces closing the link.
+
+        ``allowed=False`` means that no outcome may be sent. ``released=True`` sends ``released`` instead of
+        ``rejected`` if the link's source supports it. ``transaction`` is the post's transaction, if the caller already
+        has it.
         """
         state = delivery.remote_state
         if isinstance(state, TransactionalState) and transaction is None:
@@ -548,7 +563,10 @@ class IncomingLink:
             transaction.fail(ROLLBACK, f"a message of the transaction was refused: {rejection.error}")
 
     def settle_rolled_back(self, parked: ParkedDelivery) -> None:
-        """Settle a parked message whose transaction rolled back. The provisional outcome no longer matters."""
+        """Answer a parked message whose transaction rolled back.
+
+        It is reported as accepted within that transaction, which has no effect after the rollback.
+        """
         assert parked.transaction is not None
         if not (self.ended or parked.delivery.remote_settled):
             self._answer(parked.delivery, TransactionalState(parked.transaction.id, ACCEPTED))
@@ -589,7 +607,7 @@ class IncomingLink:
         self._unregister()
 
     def _drop_partial(self) -> None:
-        """Fail the transaction of a partly received message. Oversize messages are handled separately."""
+        """Fail the transaction of a partly received message. :meth:`refuse_oversize` handles oversize messages."""
         link, partial = self._link, self._link.current
         if partial is not None and not (self.ended or partial.oversize):
             self._connection.record_dropped(link.session, f"the link {link.name!r}", partial.remote_state)

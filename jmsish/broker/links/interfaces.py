@@ -72,14 +72,17 @@ class RequestNode(Protocol[_Connection_contra]):
         """Raise ``LinkDenied`` unless the connection may use the node."""
 
     def create_sink(self, connection: _Connection_contra) -> Sink:
-        """Return the sink for the connection's requests."""
+        """Return the destination that executes the request messages which this connection sends to the node."""
 
     def add_reply_link(self, connection: _Connection_contra, link: Link, queue: Queue) -> None:
         """Send responses addressed to the link's target into ``queue``."""
 
 
 class StoreWriter(Protocol):
-    """Makes sends and commits durable before they take effect. ``done`` gets None or the reason for a failure."""
+    """Writes sends and commits to the store before they take effect.
+
+    The ``done`` callback is called with None on success, or with the reason why the write failed.
+    """
 
     def stores(self, target: Sink, payload: bytes) -> bool: ...
     def is_affected_by(self, transaction: Transaction) -> bool: ...

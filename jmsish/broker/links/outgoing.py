@@ -1,4 +1,9 @@
-"""Outgoing links: deliver the messages of one queue to one receiver, and apply the receiver's dispositions."""
+"""Outgoing links: deliver the messages of one queue to one receiver, and apply the receiver's dispositions.
+
+An ``Entry`` is a message in a queue, and *archiving* it removes it as consumed. A delivery is *enlisted* in a
+transaction if the receiver gave its outcome in that transaction, or asked for the link's messages to be sent within it
+(the link's *acquiring transaction*, AMQP 4.4.3).
+"""
 
 from __future__ import annotations
 
@@ -81,11 +86,12 @@ class OutgoingLink(Consumer):
         self.subscription: Subscription | None = None
         """The subscription that owns the queue, if any."""
         self.by_name = False
-        """The link addressed the queue directly, so closing it does not unsubscribe."""
+        """Whether the link's address is the queue's own name. Closing such a link never deletes a subscription."""
         self._max_unsettled = unsettled_limit(self.default_outcome, connection.broker.config.limits.max_unsettled)
         self.ended = False
         """The link or session has ended, so no more frames can be sent."""
         self._returned: list[Entry] | None = None
+        """Pre-settled messages that the default outcome requeued. This link skips them until its next flow."""
         self._selector_size = 0
         self._first_delivery_id = link.session.next_delivery_id
         """Lower bound for the ids of this link's deliveries."""
@@ -93,7 +99,7 @@ class OutgoingLink(Consumer):
         add_consumer(self)
 
     def charge_selector(self, size: int) -> None:
-        """Charge the size of the link's selector to the connection until the link ends."""
+        """Count the link's selector toward the connection's limit on total selector size, until the link ends."""
         self._selector_size = size
         self.connection.selector_size += size
         self.weight = selector_cost(size)
@@ -180,7 +186,10 @@ class OutgoingLink(Consumer):
         return True
 
     def presettled_sent(self, delivery: Delivery | None, entry: Entry) -> None:
-        """Settle a pre-settled message that was sent or committed, as soon as its last frame is out."""
+        """Call :meth:`settle_sent` for a pre-settled message as soon as its last frame has been sent.
+
+        For a message sent in an acquiring transaction, this method is called at the commit.
+        """
         if delivery is not None and self.link.session.blocks(self.link):
             self.connection.half_sent.append((self, delivery, entry))
         else:
@@ -194,8 +203,9 @@ class OutgoingLink(Consumer):
             return
         if entry.state != ACQUIRED:
             return
-        # A requeued message would come straight back for as long as credit lasts. Bar it from this link until the next
-        # flow, or permanently for undeliverable-here. Other consumers can still get it.
+        # The default outcome may requeue the message, which this link would then be sent again for as long as its
+        # credit lasts. Bar it from this link until the next flow, or permanently for undeliverable-here. Other
+        # consumers can still get it.
         entry.bar(self.id, self.queue.consumers)
         if not (isinstance(default, Modified) and default.undeliverable_here):
             if self._returned is None:
@@ -243,7 +253,10 @@ class OutgoingLink(Consumer):
         return True
 
     def apply_settled_without_state(self, settlement: Settlement, entry: Entry) -> None:
-        """Apply the default outcome to a delivery settled without one. With no default, release it."""
+        """Apply the default outcome to a delivery that was settled without an outcome.
+
+        If the link has no default, requeue the message, or consume it if the link is pre-settled.
+        """
         if self.presettled and self.default_outcome is None:
             self.queue.archive(entry)
         elif self.default_outcome is not None:
@@ -257,14 +270,17 @@ class OutgoingLink(Consumer):
             self.link.session.disposition(delivery, outcome, settled=True)
 
     def withdraw(self, delivery: Delivery | None) -> None:
-        """End a delivery whose acquisition was rolled back, aborting it if it is not fully sent."""
+        """Take back a delivery whose acquiring transaction rolled back: abort it if partly sent, else release it."""
         if delivery is not None and not self.ended and self.is_partly_sent(delivery):
             self.link.abort(delivery)
         else:
             self.confirm(delivery, RELEASED)
 
     def is_partly_sent(self, delivery: Delivery) -> bool:
-        """Return whether frames still wait for the window. Dispatch stops while any do, so the scan is short."""
+        """Return whether frames of the delivery are still waiting to be sent.
+
+        Dispatch stops while frames are waiting, so the lists searched here are short.
+        """
         return any(item.delivery is delivery for item in (*self.link.session.backlog, *self.link.held))
 
     # --- closing
@@ -383,7 +399,7 @@ class ResponseLink(OutgoingLink):
 class AbandonJob:
     """Applies the default outcome, in order, to deliveries that will get no disposition.
 
-    If ``session`` is given, it is still live, and deliveries that its receiver settles meanwhile are skipped.
+    Pass ``session`` if it is still open. The job then skips deliveries that the receiver settles in the meantime.
     """
 
     __slots__ = ("_consumers", "_deliveries", "_pause", "_session", "_settlement")
@@ -419,9 +435,10 @@ class AbandonJob:
 
 
 def _with_size_limit(max_size: int, selects: MessageFilter | None) -> MessageFilter | None:
-    """Add the receiver's size limit to its selector, so that a deep queue is scanned in slices.
+    """Return a filter that combines the receiver's maximum message size with its selector.
 
-    A redelivered message can have a slightly longer header. ``deliver`` checks the final size.
+    Dispatch limits the filtering work per step, so skipping many oversize messages does not stall the broker. A
+    redelivered message can have a slightly longer header, so ``deliver`` checks the final size again.
     """
     if max_size == maxsize:
         return selects
@@ -473,7 +490,10 @@ def may_requeue(state: DeliveryState | None, settled: bool) -> bool:
 
 
 def _abandon(connection: LinkHost, deliveries: list[Delivery]) -> None:
-    """Apply the default outcome to the deliveries of an invalid disposition, like the rest of the failing session."""
+    """Apply the default outcome to the deliveries of an invalid disposition.
+
+    The caller then ends the session with an error, which does the same to its other deliveries.
+    """
     for delivery in deliveries:
         consumer = delivery.link.context
         if isinstance(consumer, OutgoingLink):
@@ -492,7 +512,10 @@ def _stop_sending(session: EngineSession, deliveries: list[Delivery]) -> None:
 
 
 def _is_decided(delivery: Delivery) -> bool:
-    """Return whether a disposition comes too late, possibly because of an earlier frame in the same batch."""
+    """Return whether a delivery's outcome is already final, so that a disposition for it must be ignored.
+
+    The cause can be an earlier frame in the same input, which the broker had not handled when the engine read this one.
+    """
     entry = delivery.context
     if not isinstance(entry, Entry):
         return delivery.settled
@@ -543,9 +566,10 @@ def _apply(
 
 
 def _abort_enlisting_transaction(entry: Entry) -> None:
-    """Resolve a non-transactional outcome for an enlisted delivery.
+    """Roll back the transaction of an enlisted delivery that has now been given an outcome outside it.
 
-    The two conflict, so the control link ends and the transaction rolls back. The outcome then applies as usual.
+    This is a protocol violation, so the link to the transaction coordinator is closed. The caller then applies the new
+    outcome as usual.
     """
     work = entry.enlistment
     if isinstance(work, Enlistment):

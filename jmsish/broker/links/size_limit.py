@@ -14,7 +14,8 @@ or keep sending on a closed handle. Then:
 * If it is aborted, the link still closes.
 * If more than 64 MiB have been discarded, the connection closes as above.
 
-The memory budget is a size limit too, but is not announced. Exceeding it is always handled as with ``"link"``.
+The broker's memory budget also limits the size of a message, but is not announced to the peer. A message that exceeds
+it is always handled as with ``"link"``.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ class OversizeTracker:
 
     def __init__(self) -> None:
         self._discarding: dict[Delivery, float | None] = {}
-        """The deadline of each delivery being discarded. None until the next tick sets it."""
+        """The oversize deliveries that are still arriving, each with the time at which to reject it regardless.
+
+        The time is None until the next call of `tick`, which supplies the clock.
+        """
 
     def begun(self, connection: PolicySubject, link: Link, delivery: Delivery) -> None:
         """Handle a delivery that has just exceeded the limit."""
@@ -68,7 +72,7 @@ class OversizeTracker:
             self._discarding[delivery] = None
 
     def ended(self, connection: PolicySubject, link: Link, delivery: Delivery) -> None:
-        """Handle an oversize delivery that has ended or has exceeded the discard limit."""
+        """Handle an oversize delivery that has ended, or of which more than 64 MiB have been discarded."""
         self._discarding.pop(delivery, None)
         if _is_gone(link):
             return
@@ -108,6 +112,9 @@ def _close(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
 
 
 def _is_gone(link: Link) -> bool:
-    """Return whether the link has no live handler. A detach later in the same batch does not count."""
+    """Return whether the link has no handler (``link.context``) left that could reject the delivery.
+
+    This tests the handler, not the link: the engine may already have read a detach that the broker has yet to handle.
+    """
     handler = link.context
     return handler is None or handler.ended or not hasattr(handler, "refuse_oversize")

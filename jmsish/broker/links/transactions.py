@@ -1,8 +1,11 @@
 """Local transactions: posts and retirements that take effect together or not at all (AMQP part 4).
 
-A *post* is a message sent in the transaction, and a *retirement* is an outcome given to a delivery in it. A commit
-first checks everything that can fail. It then applies the retirements and finally the posts, which only now get their
-positions in the queues.
+A *post* is a message sent in the transaction, and a *retirement* is an outcome, such as ``accepted``, that a receiver
+gives to a delivery in it. A receiver can also have the broker send it messages within the transaction (*acquisition*,
+AMQP 4.4.3), which a rollback takes back. Retired and acquired deliveries are *enlisted* in the transaction.
+
+A commit first checks everything that can fail. It then applies the retirements and finally the posts, which only now
+get their positions in the queues.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ class VirtualSink(Protocol):
         """Accept a message that has no expiry, delay, group or earlier delivery."""
 
     def add(self, arrival: Arrival) -> None:
-        """Accept a message with delivery options."""
+        """Accept a message together with its expiry, delay, group or delivery count."""
 
     def capacity_error(self, messages: int, size: int) -> str | None:
         """Return why this many messages and bytes do not fit, or None."""
@@ -51,7 +54,10 @@ class VirtualSink(Protocol):
 
 Sink = Queue | VirtualSink
 Post = tuple[Sink, int | Arrival, bytes]
-"""A message awaiting commit: its destination (routed on arrival), its priority or options, and its bytes."""
+"""A message awaiting commit: its destination, its priority (or an ``Arrival`` if it has more options) and its bytes.
+
+The message is routed when it arrives, not at the commit.
+"""
 
 
 def queues_of(target: Sink) -> tuple[Queue, ...]:
@@ -79,9 +85,9 @@ class Enlistment:
         self.entry = entry
         self.outcome: DeliveryState | None = None
         self.settled = delivery.settled
-        """The outcome is final: one side has settled, or the link or session has ended."""
+        """Whether the receiver can give no further outcome: one side has settled, or the link or session has ended."""
         self.acquired = False
-        """Acquired under the transaction (4.4.3)."""
+        """Whether the message was sent to the receiver within the transaction, so that a rollback requeues it."""
 
     def commit(self, settlement: Settlement) -> None:
         entry, consumer = self.entry, self.consumer
@@ -133,7 +139,10 @@ class Transaction:
         self.connection = connection
         self.control = control
         self.began = 0.0
-        """When the transaction was first used, or 0. The timeout starts then, because clients declare in advance."""
+        """When the transaction was first used, or 0 if it is still unused.
+
+        Timeouts count from then, because clients declare a transaction before they need it.
+        """
         self.last_activity = 0.0
         """When the transaction was last used. Maintained only if a timeout is set."""
         self.timers: list[TimerTarget] = []
@@ -146,7 +155,7 @@ class Transaction:
         self.acquirers: list[OutgoingLink] = []
         """Links that acquire messages in this transaction (AMQP 4.4.3)."""
         self.deliveries: list[tuple[Delivery, DeliveryState]] = []
-        """Unsettled posts and the outcome to report for each after the commit."""
+        """The deliveries of posts that are still unsettled, each with the outcome to send for it after the commit."""
         self.failure: AmqpError | None = None
         """The reason why the transaction can only be rolled back, or None."""
         self.parked: dict[ParkedDelivery, None] = {}
@@ -165,7 +174,10 @@ class Transaction:
         return len(self.posts) + self.copies + len(self.work)
 
     def record_activity(self) -> None:
-        """Enforce the size limit after a post, acquisition or retirement. The first of these starts the timeouts."""
+        """Note a post, acquisition or retirement: enforce ``max_transaction_size`` and restart the idle timeout.
+
+        The first call also starts the transaction's timers.
+        """
         broker = self.connection.broker
         config = broker.config
         limit = config.max_transaction_size
@@ -214,7 +226,8 @@ class Transaction:
             return AmqpError(ROLLBACK, reason)
         for work in self.work:
             queue = work.consumer.queue
-            # Closing a subscriber before the commit is legal, and deletes the messages anyway.
+            # A deleted subscription queue is no error: a client may close its subscriber before it commits, which
+            # deletes the queue's messages anyway.
             if queue.deleted and not queue.name.startswith(SUBSCRIPTION):
                 return AmqpError(ROLLBACK, f"the queue {queue.name!r} was deleted")
         return None
@@ -246,7 +259,7 @@ class Transaction:
                 queue.add(arrival)
 
     def unparked(self, parked: ParkedDelivery) -> None:
-        """Note that a post is no longer parked, and resume a waiting commit after the last one."""
+        """Note that a post no longer waits at a frozen exchange. If it was the last one, resume a waiting commit."""
         self.parked.pop(parked, None)
         resume = self.resume
         if resume is not None and not self.parked:

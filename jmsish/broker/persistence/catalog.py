@@ -37,7 +37,7 @@ class Catalog:
     """The durable topology of a broker."""
 
     nodes: NodeRegistry
-    """Set by :meth:`attach`, because the registry needs the catalog to create the configured queues."""
+    """Set later by :meth:`attach`. The catalog must exist first, because it creates the registry's queues."""
 
     def __init__(self, config: BrokerConfig, memory: MemoryBudget, definitions: Mapping[DefinitionKey, Any]) -> None:
         self.journal = Journal(memory, self._describe)
@@ -46,10 +46,10 @@ class Catalog:
         self._stored_ids = {name: value.get("id", 0) for (kind, name), value in definitions.items() if kind == QUEUE}
         self._last_queue_id: int = definitions.get((BROKER, LAST_QUEUE_ID), 0)
         self._sequences: dict[Exchange, int] = {}
-        """The last saved number of each exchange that numbers its messages."""
+        """For each exchange with ``settings.sequence`` on, the message sequence number last passed to the store."""
 
     def attach(self, nodes: NodeRegistry) -> None:
-        """Start tracking a registry that so far holds only what the configuration declares."""
+        """Start recording changes to the nodes. Call this before recovery, while only the configured nodes exist."""
         self.nodes = nodes
         nodes.exchanges.on_change = self._exchange_changed
         for exchange in nodes.exchanges:
@@ -100,10 +100,16 @@ class Catalog:
     # --- exchanges
 
     def _exchange_changed(self, exchange: Exchange, targets: Iterable[str] | None) -> None:
-        """Record a change to an exchange's bindings to ``targets``, or to the exchange itself if that is None."""
+        """Record that an exchange has changed.
+
+        ``targets`` lists the queues and exchanges, as ``kind:name``, whose bindings have changed. It is None if the
+        exchange's own settings have changed.
+        """
         if not _can_be_durable(exchange.name):
             return
-        if targets == ():  # a repeated request changes nothing, but the first one may not be synced yet
+        if targets == ():
+            # A repeated request changes nothing. Its response must still wait for a sync, because the change made by
+            # the first request may not be on disk yet.
             self.journal.version += 1
         # Non-durable subscribers come and go without touching the disk.
         named = [target for target in targets or () if _can_be_durable(target.partition(":")[2])]
@@ -117,7 +123,10 @@ class Catalog:
                 self._sequences.pop(exchange, None)
 
     def save_sequences(self) -> None:
-        """Save the counters of the exchanges that number their messages, so that a restart reuses no stored number."""
+        """Save the counters of the exchanges that write a sequence number into each message.
+
+        Otherwise, an exchange could reuse the number of a stored message after a restart.
+        """
         for exchange, saved in self._sequences.items():
             if exchange.sequence != saved:
                 self._sequences[exchange] = exchange.sequence

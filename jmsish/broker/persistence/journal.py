@@ -25,11 +25,11 @@ from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.store import Changes, DefinitionKey
 
 INDEX_BYTES: Final = 450
-"""Memory that a stored message occupies without its body."""
+"""Bytes of memory that a stored message occupies while its body is only on disk."""
 MAX_READ_BYTES: Final = 8 << 20
 """Bytes of bodies to read per batch. A single larger body is read alone."""
 _CACHE_OVERHEAD: Final = 150
-"""Bytes per cached body besides its size."""
+"""Bytes of memory that a cached body needs on top of its own size."""
 
 Completion = Callable[[str | None], None]
 """Called with None on success, or with the reason for a failure."""
@@ -62,12 +62,18 @@ class Operation:
     needs_another_sync: bool = False
     """Whether applying the operation recorded further changes, which must also be synced before it is confirmed."""
     amended: bool = False
-    """Whether the operation's records changed after submission, so that the store may have written older versions."""
+    """Whether a change of redirect moved the operation's messages to another queue after it was submitted.
+
+    The store may have written the old records by then, so they are written again.
+    """
 
 
 @dataclass(slots=True)
 class Batch:
-    """One round of work for the driver: write ``changes``, then read ``body_ids``. Other fields are private."""
+    """One round of work for the driver: write ``changes``, then read the bodies in ``body_ids``.
+
+    The other fields are for the journal's own use.
+    """
 
     changes: Changes
     body_ids: list[int]
@@ -83,9 +89,15 @@ class Journal:
 
     def __init__(self, memory: MemoryBudget, describe: Callable[[DefinitionKey], Any]) -> None:
         self.on_work: Callable[[], None] = lambda: None
-        """Wakes the driver, which then takes batches until there are none. It is not called again until then."""
+        """Wakes the driver, which then takes batches until :meth:`take_batch` returns None.
+
+        The journal does not call this again before that has happened.
+        """
         self.operation: Operation | None = None
-        """The operation being assembled. While it is set, queues hold new messages back."""
+        """The send or commit whose changes are being collected, or None.
+
+        While it is set, queues add the records of new messages to it, and enqueue the messages only after the sync.
+        """
         self.version = 0
         """The number of administrative changes, such as declaring a queue.
 
@@ -100,9 +112,9 @@ class Journal:
         self._operations: list[Operation] = []
         self._waiters: list[tuple[Completion, bool]] = []
         self._retry: tuple[list[Operation], list[tuple[Completion, bool]]] | None = None
-        """The operations and waiters left from a failed batch after its sends were rejected.
+        """What remains of a failed batch after its sends were rejected: other operations and ``after_sync`` callbacks.
 
-        They are retried without new sends, which could make the write fail again and again.
+        They are retried in a batch without new sends, because those could make the write fail again and again.
         """
         self._loads: deque[tuple[Body, Callable[[bytes], None]]] = deque()
         self._unwritten: dict[int, Body] = {}
@@ -112,7 +124,11 @@ class Journal:
     # --- called by the broker
 
     def changes(self) -> Changes:
-        """Return where to record a change: in the operation being assembled, or else with the changes in effect."""
+        """Return the ``Changes`` to which the caller should add a write.
+
+        These are the changes of ``operation`` if one is set, otherwise those that take effect without waiting for a
+        sync.
+        """
         if self.operation is not None:
             return self.operation.changes
         self._wake()
@@ -136,7 +152,10 @@ class Journal:
             self._evict(body)
 
     def define(self, kind: str, name: str, *, administrative: bool = True) -> None:
-        """Note that a definition was created, changed or deleted. Its value is looked up by :meth:`take_batch`."""
+        """Note that a definition was created, changed or deleted. Its value is looked up by :meth:`take_batch`.
+
+        An ``administrative`` change increases ``version``, so the response to the request waits for the sync.
+        """
         self._applied.definitions[kind, name] = None
         self.version += administrative
         self._wake()
@@ -147,7 +166,10 @@ class Journal:
         self._wake()
 
     def after_sync(self, completion: Completion, *, retry: bool = False) -> None:
-        """Call back once everything recorded so far is synced. With ``retry``, keep waiting after a failure."""
+        """Call ``completion`` once everything recorded so far is synced.
+
+        If the write fails, call it with the reason, or with ``retry`` keep waiting until a later write succeeds.
+        """
         self._waiters.append((completion, retry))
         self._wake()
 
@@ -160,8 +182,9 @@ class Journal:
         """Drop the oldest cached bodies until the broker is within its memory budget."""
         memory = self._memory
         free = memory.limit - memory.queued - memory.held - self.message_count * INDEX_BYTES
-        # The allocator seldom returns the memory of evicted bodies, so a cache that once filled the whole budget would
-        # double the size of the process as the index grows.
+        # Cap the cache at a quarter of the budget. The allocator seldom returns the memory of evicted bodies, so a
+        # cache that once filled the whole budget would double the size of the process when the stored messages' own
+        # overhead (``INDEX_BYTES`` each) later fills it too.
         allowed = min(free, memory.limit // 4)
         while self._cache and self._cache_bytes > allowed:
             self._evict(next(iter(self._cache)))

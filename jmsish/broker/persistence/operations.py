@@ -1,4 +1,4 @@
-"""Sends and commits that take effect, and are confirmed, only after the store has synced them."""
+"""Sends and commits that take effect, and are confirmed, only after the store has synced (flushed) them to disk."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.codec.states import Accepted, Modified, Rejected
 
 MAX_UNSYNCED_BYTES: Final = 8 << 20
-"""Unsynced bytes above which the broker stops reading from a sender until that sender's messages are on disk."""
+"""Limit on the bytes, from all senders together, that wait to be synced.
+
+If a send or commit exceeds it, the broker stops reading from that connection until the send or commit is on disk.
+"""
 
 
 class OperationWriter:
@@ -28,7 +31,7 @@ class OperationWriter:
 
     @property
     def memory_size(self) -> int:
-        """Bytes that the store needs in memory and cannot free on demand."""
+        """Bytes of memory that the store cannot free on demand: unsynced messages, and the index of stored ones."""
         return self._unsynced_bytes + self._journal.message_count * INDEX_BYTES
 
     def stores(self, target: Sink, payload: bytes) -> bool:
@@ -49,7 +52,8 @@ class OperationWriter:
         self._submit(connection, Operation(), (post,), done)
 
     def commit(self, transaction: Transaction, done: Completion) -> None:
-        """Store a transaction atomically, apply it (or roll it back if that failed) and call ``done``."""
+        """Write a transaction's changes atomically, commit it (or roll it back if the write failed) and call ``done``.
+        """
         connection = transaction.connection
         enlistments, posts = transaction.finish()
         operation = Operation()
@@ -122,7 +126,10 @@ class OperationWriter:
 
 
 def _record_outcome(work: Enlistment, operation: Operation) -> bool:
-    """Add a delivery's transactional outcome to an operation. Return whether it deletes the message's record."""
+    """Add to ``operation`` the write that a delivery's transactional outcome requires.
+
+    Return whether that write deletes the message from its queue in the store.
+    """
     history, outcome, consumer = work.entry.history, work.outcome, work.consumer
     if not isinstance(history, StoredHistory) or not history.queue_id:
         return False

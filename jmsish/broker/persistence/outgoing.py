@@ -1,8 +1,9 @@
 """An outgoing link that waits for the store before it sends a stored message.
 
-The body must be in memory, and the store must know enough to recover from a crash right after the send. For a
-pre-settled delivery the message must already be deleted from the store. For any other, the stored *delivery mark* must
-cover the message. The mark is the queue position up to which messages are flagged as redelivered after a crash.
+Two conditions must hold before a send. The message's bytes (its *body*) must be loaded from disk, and the store must
+know enough to recover from a crash right after the send. For a pre-settled delivery, that means the message is already
+deleted from the store. For any other, the *delivery mark* on disk must have reached the message. The mark is the queue
+position up to which messages are flagged as redelivered after a crash.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from jmsish.codec.states import Accepted
 _MAX_PENDING: Final = 500
 """Limit on a link's messages that wait for the store.
 
-They are sent together, regardless of output space, so the limit bounds how long the broker is busy with them.
+Once the store is ready they are all sent at once, even if the connection's output buffer is full. The limit bounds how
+long that keeps the broker busy.
 """
 
 

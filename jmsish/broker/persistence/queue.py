@@ -31,7 +31,7 @@ QUEUE: Final = "queue"
 DELIVERED: Final = "delivered"
 
 READ_AHEAD_BYTES: Final = 2 << 20
-"""Bytes of bodies loaded at a time for one consumer or scan."""
+"""Bytes of bodies to load from disk at a time, for one consumer or one search through the queue."""
 _MAX_MARK_LEAD: Final = 1000
 """How many positions the delivery mark may run ahead of the messages that were delivered."""
 _NO_HISTORY: Final = History()
@@ -43,7 +43,7 @@ def is_persistent(payload: bytes) -> bool:
 
 
 class StoredHistory(History):
-    """The history of a stored message, plus its body and the key of its record."""
+    """A stored message's ``History`` (delivery counts, expiry and so on), plus its body and the key of its record."""
 
     __slots__ = ("body", "group_id", "position", "queue_id", "scheduled")
 
@@ -69,7 +69,7 @@ class StoredHistory(History):
         )  # fmt: skip
 
     def to_rejected_record(self, priority: int, error: AmqpError | None) -> MessageRecord:
-        """Describe the message after one more delivery, which its receiver has rejected."""
+        """Return the record for a message that its receiver has rejected, with the delivery count raised by one."""
         text = None if error is None else str(error)[:MAX_ERROR_CHARS]
         return self.to_record(priority, 0.0)._replace(state=REJECTED, delivery_count=self.count + 1, error=text)
 
@@ -105,8 +105,9 @@ class StoredQueue(Queue):
         self.id = queue_id
         """Identifies the queue in message records. 0 if it is not durable."""
         self.last_position = 0
+        """The position given to the newest record. Positions increase, and order the queue's records in the store."""
         self.redirect_position = 0
-        """``last_position`` when the current redirect began."""
+        """The value of ``last_position`` when the queue's current redirect to another queue began."""
         self.delivery_mark = 0
         """Messages up to this position may have been delivered, and are flagged as redelivered after a crash."""
         self._synced_mark = 0
@@ -137,7 +138,11 @@ class StoredQueue(Queue):
     # --- records
 
     def _store(self, arrival: Arrival, *, scheduled: bool) -> Arrival:
-        """Give a persistent message a record at the tail of this queue, unless it has one here in the same state."""
+        """Give a persistent message a record at the tail of this queue, and return the arrival to enqueue for it.
+
+        ``scheduled`` means that the message waits for its delivery time. A record that the message already has is kept
+        if it belongs to this queue and agrees with ``scheduled``; otherwise it is replaced.
+        """
         history = arrival.history
         if isinstance(history, StoredHistory):
             if history.queue_id == self.id and history.scheduled == scheduled:
@@ -170,13 +175,16 @@ class StoredQueue(Queue):
             self.journal.changes().messages[history.key] = history.to_rejected_record(entry.block.level.priority, error)
 
     def delete_record(self, history: StoredHistory) -> None:
-        """Delete a message from the store. If it may still be requeued, its entry must keep the payload."""
+        """Delete a message's record from the store.
+
+        If the message may still be requeued, the caller must keep its bytes in ``entry.payload`` to store them again.
+        """
         if history.queue_id:
             self.journal.changes().messages[history.key] = None
             self.forget_record(history)
 
     def forget_record(self, history: StoredHistory) -> None:
-        """Detach a message from its record without writing anything."""
+        """Mark a message as having no record, without changing anything in the store."""
         if history.queue_id:
             history.queue_id = 0
             self.journal.release_body(history.body)
@@ -228,7 +236,7 @@ class StoredQueue(Queue):
             self.add(Arrival(payload, priority))
 
     def add(self, arrival: Arrival) -> None:
-        """Enqueue a message. During an operation, only write its record and reserve its space."""
+        """Enqueue a message. During an operation, write its record and reserve space, but enqueue it after the sync."""
         operation = self.journal.operation
         if operation is None:
             super().add(arrival)
@@ -249,7 +257,8 @@ class StoredQueue(Queue):
         destination._reserve(send.arrival, 1)
 
     def reroute_pending_sends(self) -> None:
-        # Move the records of pending sends now. After the sync, they would end up behind those of later sends.
+        # A redirect has begun or ended. Move the records of pending sends to their new queue now: if they moved only
+        # after the sync, they would end up behind the records of later sends.
         try:
             for send in self._pending_sends:
                 self.journal.operation = send.operation
@@ -363,9 +372,9 @@ class StoredQueue(Queue):
     # --- the delivery mark
 
     def mark_delivered(self, history: StoredHistory, credit: int) -> bool:
-        """Extend the mark over a message and return whether the store already has a mark that covers it.
+        """Advance the delivery mark to a message. Return whether the mark on disk has already reached that message.
 
-        The mark runs ahead by the consumer's credit, so most deliveries need not wait for a sync.
+        The mark is set further ahead by the consumer's ``credit``, so most deliveries need not wait for a sync.
         """
         mark = history.position + min(credit, _MAX_MARK_LEAD) - 1
         if mark > self.delivery_mark:
@@ -375,10 +384,11 @@ class StoredQueue(Queue):
         return history.position <= self._synced_mark
 
     def _record_moved(self, history: StoredHistory) -> None:
-        """Make the delivery of a moved message wait until its new record is synced.
+        """Make the delivery of a message wait until its new record is synced.
 
-        A moved message is available at once, and the synced delivery mark may already cover its position. The synced
-        mark is therefore lowered until the next sync.
+        A message that gets its record outside an operation, for example by moving here from another queue, is enqueued
+        before the sync. The mark on disk may already be past its position, which would let it be sent at once.
+        ``_synced_mark`` is therefore lowered until the next sync.
         """
         if history.position <= self.delivery_mark:
             self._synced_mark = min(self._synced_mark, history.position - 1)
@@ -390,7 +400,10 @@ class StoredQueue(Queue):
             self._synced_mark = mark
 
     def reset_mark_if_idle(self) -> None:
-        """Clear the mark if there are no consumers or acquired messages. The stored delivery counts are then exact."""
+        """Clear the delivery mark if the queue has no consumers or acquired messages.
+
+        No delivery is then in progress, so the stored delivery counts are exact and need no raising after a crash.
+        """
         if self.delivery_mark and (self.deleted or not (self.consumers or self.acquired)):
             self.delivery_mark = self._synced_mark = 0
             self._mark_generation += 1

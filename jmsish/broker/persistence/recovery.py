@@ -1,8 +1,8 @@
 """Rebuild a broker from its store at start-up, on top of what the configuration declares.
 
-The configuration decides the settings of the queues and exchanges that it names. For bindings, the store decides,
-except for those that were edited in the configuration since the last start. Otherwise, a configured binding that was
-replaced at run time would come back after a restart, next to its replacement.
+Queues and exchanges that the configuration names get their settings from it. Bindings come from the store instead,
+except for those that were edited in the configuration since the last start. If the configuration always won, a
+configured binding that was replaced at run time would come back after a restart, next to its replacement.
 """
 
 from __future__ import annotations
@@ -57,7 +57,9 @@ class Recovery:
                 _log.warning("the queue %r stays durable, because it has stored messages or a redirect", name)
             else:
                 self._catalog.set_durable(queue, False)
-        for kind, name in self._definitions:  # rewriting clears the delivery marks and whatever was not restored
+        # Rewrite every definition from the broker's present state. This deletes those of nodes that were not restored,
+        # and each queue's delivery mark (the position up to which its messages may have been delivered).
+        for kind, name in self._definitions:
             self._journal.define(kind, name)
 
     def _of_kind(self, wanted: str) -> dict[str, Any]:

@@ -143,7 +143,7 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class ConnectionDenied(Exception):
-    """The policy denies a connection. The reason is only for the log and in-process callers."""
+    """The policy denies a connection. The reason is logged or given to in-process callers, but not sent to the peer."""
 
     def __init__(self, reason: str, vhost: str | None = None) -> None:
         super().__init__(reason)
@@ -172,7 +172,7 @@ class Admission:
 
     def __init__(self, config: BrokerConfig, denials: Denials) -> None:
         self.config = config
-        """Replaced when ``[policy]`` changes. Its other sections keep their startup values."""
+        """The broker's configuration. It is replaced when ``[policy]`` changes; the other sections never change."""
         self.denials = denials
         self.vhosts: Mapping[str, VhostSettings] = {}
         self._hostnames = HostnameIndex({})
@@ -244,9 +244,9 @@ class Admission:
         return None
 
     def admit_provisionally(self, connection: Peer) -> bool:
-        """Count a connection that has not named its virtual host yet.
+        """Count a connection that has not sent ``open`` yet, and so has not named its virtual host.
 
-        The connection counts toward the first virtual host that would admit it.
+        The connection counts toward the first virtual host that would admit it. Return False if none would.
         """
         for hostname in (None, *self.vhosts):
             try:
@@ -285,10 +285,10 @@ class Admission:
     # --- policy changes
 
     def put_vhost(self, name: str, settings: Mapping[str, Any], *, create: bool | None = None) -> None:
-        """Create a virtual host or merge settings into it. ``groups`` replaces all its groups.
+        """Create a virtual host or merge settings into it. A ``groups`` key in ``settings`` replaces all its groups.
 
-        ``create=True`` requires a new name and ``create=False`` an existing one; otherwise LookupError is raised.
-        Invalid settings raise ConfigurationError.
+        ``create=True`` requires a new name and ``create=False`` an existing one; otherwise LookupError is raised. None
+        allows both. Invalid settings raise ConfigurationError.
         """
         errors = ErrorCollector()
         with errors.collect():
@@ -327,7 +327,8 @@ class Admission:
     def delete_group(self, vhost: str, name: str) -> None:
         """Delete a group. Raise LookupError if it does not exist.
 
-        Raise ValueError for ``$default`` while unknown users are allowed, as they would gain permissions.
+        Raise ValueError for the group ``$default`` while ``allow_unknown_user`` is on. Unknown users belong to that
+        group, and would be unrestricted without it.
         """
         if name not in self.groups_of(vhost):
             raise LookupError(_existence_message("group", name, False))
@@ -375,7 +376,11 @@ class Admission:
 
 
 def build_permissions(config: BrokerConfig, vhost: str, settings: VhostSettings, name: str, user: str) -> Permissions:
-    """Build a user's permissions. An unset size limit is inherited from the enclosing level; 0 removes it."""
+    """Build the permissions of a user in the group ``name``.
+
+    ``max_message_size`` is the group's, or if that is unset the virtual host's, or else the broker's. A value of 0 at
+    the first level that sets it means no limit.
+    """
     group = settings.groups[name]
     sizes = (group.max_message_size, settings.max_message_size, config.max_message_size)
     return Permissions(

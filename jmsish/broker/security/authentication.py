@@ -38,7 +38,8 @@ class Authentication:
         self.config = config
         self._configured = users
         self._users = UserDirectory(users)
-        self._seed: bytes | None = None  # keeps decoy salts stable across reloads
+        self._seed: bytes | None = None
+        """The seed of the made-up SCRAM salts for unknown user names. It is kept so that a reload leaves them alone."""
         self._authenticator = authenticator
         self.is_required = bool(users or config.users_file or authenticator)
         """Whether clients must authenticate. An empty users file denies all logins."""
@@ -117,7 +118,7 @@ class _CredentialChecker:
     def authenticate(
         self, mechanism: str, username: str | None, password: str | None
     ) -> str | Callable[[], str | None] | None:
-        """See :data:`jmsish.sasl.mechanisms.Authenticate`."""
+        """Return the user's identity, or None to reject. For a slow check, return a function that gives that result."""
         if mechanism == "EXTERNAL":
             return self.identity if username in (None, self.identity) else None
         if mechanism == "ANONYMOUS":
@@ -141,13 +142,14 @@ _SHORT_NAMES: Final = {
     "streetAddress": "STREET",
     "userId": "UID",
 }
-"""From RFC 4514, 3. Other attributes keep their OpenSSL names."""
+"""Abbreviations of the attribute names in a certificate's subject (RFC 4514, 3). Others keep their OpenSSL names."""
 
 
 def identity_of(certificate: Mapping[str, Any], field: str) -> str | None:
     """Return the identity in a certificate field, or None if it is missing or has control characters.
 
-    If there are several common names, use the last, which is the most specific.
+    ``field`` is the ``certificate_identity`` setting: the subject, the common name or a type of alternative name. If
+    there are several common names, use the last, which is the most specific.
     """
     if field == SUBJECT:
         identity = subject_text(certificate)

@@ -44,7 +44,7 @@ class LoginConnection(Protocol):
 
 
 class Login:
-    """Drives the SASL outcome of one connection. It is stateless and created on demand."""
+    """Finishes the SASL exchange of one connection. It keeps no state, so the connection creates one for each use."""
 
     __slots__ = ("_connection",)
 
@@ -53,7 +53,7 @@ class Login:
 
     @property
     def host_key(self) -> str:
-        """The host that attempts are counted against; empty for in-process connections."""
+        """The host under which the login throttle counts this peer's attempts; empty for in-process connections."""
         connection = self._connection
         return "" if connection.is_trusted else throttle_key(connection.peer)
 
@@ -65,7 +65,7 @@ class Login:
             self._connection.broker.auth_steps.append((self._connection, check))
 
     def resume(self, result: bytes | Verdict) -> None:
-        """Continue with the result of a slow check: a challenge or a verdict."""
+        """Send the result of a slow check to the peer. It is either the next SASL challenge or the final verdict."""
         if isinstance(result, Verdict):
             self.complete(result)
         else:

@@ -37,6 +37,7 @@ class Permissions:
     allow_anonymous_sender: bool = True
     allow_dynamic_source: bool = True
     allow_user_id_proxy: bool = True
+    """Whether a message's user-id may differ from the authenticated user."""
     may_create: bool = True
     may_delete: bool = True
     may_bind: bool = True
@@ -44,7 +45,10 @@ class Permissions:
     may_purge: bool = True
     may_manage: bool = True
     may_administer: bool = True
-    """Whether the user may change the policy, and use management regardless of the address lists."""
+    """Whether the user is an administrator (``may_manage = true`` in the configuration).
+
+    An administrator may change the policy, and use the management node even if ``sources`` or ``targets`` excludes it.
+    """
     sources: Callable[[str], bool] = allow_all
     """Tests whether the peer may receive from an address."""
     targets: Callable[[str], bool] = allow_all
@@ -59,9 +63,12 @@ class Permissions:
         return self.sources(address)
 
     def may_use_management(self, is_allowed: Callable[[str], bool]) -> bool:
-        """Return whether the peer may use the management node. Pass ``sources`` or ``targets``."""
+        """Return whether the peer may use the management node.
+
+        ``is_allowed`` is ``sources`` if the peer wants to receive from the node, or ``targets`` if it wants to send.
+        """
         return self.may_administer or (self.may_manage and is_allowed(MANAGEMENT))
 
 
 PERMISSIVE: Final = Permissions()
-"""Applies until a connection opens, and if there is no policy."""
+"""Unrestricted permissions, which a connection has until the admission policy assigns its own."""

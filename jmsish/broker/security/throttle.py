@@ -1,11 +1,13 @@
 """Throttles logins per host with an exponentially growing delay.
 
-The first few failures are not delayed, because people mistype. After that, successes are delayed as well as
-failures; otherwise an attacker could treat any delay as a failure and hang up. The number of delayed responses per
-host is limited, so parallel connections do not speed up guessing. A success, or enough time, resets the count.
+The first few failures are not delayed, because people mistype. After that, successes are delayed as well as failures;
+otherwise an attacker could treat any delay as a failure and hang up. The number of delayed responses per host is
+limited, so parallel connections do not speed up guessing. A host's failure count is reset by a successful login, or
+after ``RETENTION_SECONDS`` without a failure.
 
-When the table is full, the oldest host is evicted. An attacker with enough hosts to force that already has as many
-free attempts. This module only computes times and never sleeps.
+At most ``MAX_HOSTS`` hosts are tracked. Beyond that, the host whose last failure is oldest is forgotten. An attacker
+gains little by forcing this, since each of the hosts needed for it has undelayed attempts anyway. This module only
+computes times and never sleeps.
 """
 
 from __future__ import annotations
@@ -19,12 +21,12 @@ from jmsish.broker.config.remote_hosts import parse_ip
 FREE_FAILURES: Final = 3
 FIRST_DELAY: Final = 0.25
 MAX_DELAY: Final = 4.0
-"""Seconds; well below the default opening timeout."""
+"""Longest delay, in seconds. It is well below the default ``limits.opening_timeout``, so a login can still finish."""
 RETENTION_SECONDS: Final = 600.0
 """How long a host is remembered after its last failure."""
 MAX_HOSTS: Final = 10_000
 MAX_PENDING: Final = 16
-"""Limit on delayed responses per host."""
+"""Most delayed responses that one host may be waiting for. Further attempts are refused until one has been sent."""
 
 
 def throttle_key(peer: str) -> str:

@@ -1,7 +1,8 @@
 """Behaviour shared by broker and router connections.
 
-Input goes into the engine, whose events are dispatched in frame order through ``handlers``. Closing the connection
-locally drops the remaining events of the batch and waits briefly for the peer's ``close``.
+Input goes into the engine, whose events are dispatched in frame order through ``handlers``. A *batch* is the list of
+events taken from the engine at one time. Closing the connection locally drops the events not yet handled and waits
+briefly for the peer's ``close``.
 """
 
 from __future__ import annotations
@@ -36,10 +37,11 @@ CLOSE_TIMEOUT: Final = 1.0
 unread input can discard the last output.
 """
 GRACE_SECONDS: Final = 1.0
-"""Seconds after a link closes during which dispositions still take precedence over the default outcome."""
+"""Seconds for which a receiver can still settle deliveries after closing its link. Then the default outcome applies."""
 
-# Measured allocator blocks, including the driver's share, plus 50 %. Too high an estimate hides garbage for a while;
-# too low an estimate triggers needless collections.
+# Memory blocks (as in ``sys.getallocatedblocks``) that a connection and a link need: measured, including the driver's
+# share, plus 50 %. Blocks beyond the estimate are taken to be garbage. Too high an estimate therefore hides garbage for
+# a while, and too low an estimate triggers needless garbage collections.
 _BLOCKS_PER_CONNECTION: Final = 250
 _BLOCKS_PER_LINK: Final = 60
 
@@ -78,7 +80,7 @@ class BaseConnection:
     """The handler for each type of engine event."""
     broker: ConnectionOwner
     is_busy = False
-    """A job for this connection is in progress, so the driver should hold back further input."""
+    """Whether the driver should hold back further input, because earlier input is still being processed or stored."""
 
     def __init__(self, engine: Engine, number: int, identity: str | None, peer: str) -> None:
         self.engine = engine
@@ -95,7 +97,7 @@ class BaseConnection:
         self.links_denied = self.sessions_denied = 0
         self.ended = False
         self._grace_periods: list[tuple[float | None, ClosedLink]] = []
-        """Links closed by their receivers, each with the deadline for late dispositions."""
+        """Links closed by their receivers, each with the deadline for late dispositions (None until the next tick)."""
         self._oversize = OversizeTracker()
         self._cleanup = DeferredCleanup()
         self._batch: list[tuple[Any, ...]] = []
@@ -135,11 +137,11 @@ class BaseConnection:
         raise NotImplementedError
 
     def count_links(self, *, receivers: bool) -> int:
-        """Count the links on which the peer receives, or else sends. Coordinator links do not count."""
+        """Count the links on which the peer receives, or sends if ``receivers`` is false. Exclude coordinator links."""
         raise NotImplementedError
 
     def estimated_blocks(self) -> int:
-        """Estimate how many allocator blocks the connection and its links need."""
+        """Estimate how many memory blocks (as in ``sys.getallocatedblocks``) the connection and its links need."""
         return _BLOCKS_PER_CONNECTION + _BLOCKS_PER_LINK * self.engine.remote_link_count
 
     # --- open handshake
@@ -156,7 +158,8 @@ class BaseConnection:
         if permissions.max_sessions:
             engine.channel_max = permissions.max_sessions - 1
         engine.open()
-        # A peer that exceeds the announced session limit loses that session, not the whole connection.
+        # Raise the engine's limit again now that it is announced. A peer that begins too many sessions then loses only
+        # the excess ones (see ``accept_session``), not the whole connection.
         engine.channel_max = max(broker_limit, engine.channel_max)
 
     def refuse_open(self, error: AmqpError) -> None:
@@ -168,7 +171,7 @@ class BaseConnection:
     # --- input and timers
 
     def receive(self, data: bytes) -> None:
-        """Process input. Resulting deliveries are dispatched in the next broker step."""
+        """Process input from the peer. Messages that it makes deliverable are dispatched in the next broker step."""
         self.engine.receive(data)
         self.process_events()
 
@@ -205,7 +208,7 @@ class BaseConnection:
             self._cleanup.batch_done(self.still_sending())
 
     def still_sending(self) -> Iterable[Delivery]:
-        """Return settled deliveries that may still have frames to send."""
+        """Return settled deliveries that may still have frames to send, so that their links are not freed yet."""
         return ()
 
     def after_batch(self) -> None:
@@ -289,7 +292,7 @@ class BaseConnection:
         return "the connection was closed by the broker" if error is None else str(error)
 
     def drop_batch(self) -> None:
-        """Discard the remaining events of the current batch."""
+        """Discard the engine events not yet handled."""
         self._batch.clear()
 
     def _await_close(self, now: float) -> float | None:

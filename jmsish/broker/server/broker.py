@@ -56,15 +56,18 @@ from jmsish.sasl.negotiation import DeferredStep
 from jmsish.sasl.oauth import TokenAuthenticator
 
 HIGH_WATER = 1 << 20
-"""The driver stops collecting a connection's output while this many bytes are waiting to be written."""
+"""The driver stops taking output from a connection while this many bytes of it are waiting to be written."""
 
 SCANS_PER_STEP = 4
-"""How many queues resume an unfinished selector scan in one step. The others follow round-robin."""
+"""How many queues may continue an unfinished search for messages that match a selector, in one step.
+
+The other queues take their turn in later steps.
+"""
 
 DEAD_LETTERS_PER_STEP = 200
 """How many messages are dead-lettered in one step (about two milliseconds). The rest follow in later steps."""
 
-# Measured allocator blocks plus 50 %, as for connections.
+# Memory blocks (as in ``sys.getallocatedblocks``) that a queue and a message need: measured, plus 50 %.
 _BLOCKS_PER_QUEUE = 40
 _BLOCKS_PER_MESSAGE = 8
 
@@ -75,8 +78,9 @@ class Broker:
     """The queues, exchanges, connections and timers of one broker.
 
     ``clock`` returns seconds since the epoch and drives expiry, delays and transaction timeouts. ``available_memory``
-    (bytes, 0 for unlimited) determines the default memory budget. With ``stored``, the driver must call
-    :meth:`recover` first and then execute the batches of ``journal``.
+    (bytes, 0 for unlimited) determines the default memory budget. ``stored`` is the state read from a message store, if
+    the broker has one. The driver must then call :meth:`recover` first, and from then on perform the reads and writes
+    that ``journal`` collects.
     """
 
     high_water = HIGH_WATER
@@ -215,7 +219,11 @@ class Broker:
         return busy
 
     def _serve(self, now: float, budget: int) -> int:
-        """Dispatch from the woken queues and return the remaining scan budget."""
+        """Dispatch from the woken queues.
+
+        ``budget`` limits the work that this step may still spend on searching for messages that match selectors. Return
+        what is left of it.
+        """
         dirty, self._dirty = self._dirty, []
         remaining = iter(dirty)
         try:
@@ -225,7 +233,7 @@ class Broker:
                     serve(queue, now, share)
                     budget -= share - queue.scan_budget
         except Exception:
-            for queue in remaining:  # they are still flagged dirty, so nothing else would list them again
+            for queue in remaining:  # they still count as woken, so waking them again would not list them
                 self._dirty.append(queue)
             raise
         return budget
@@ -319,7 +327,10 @@ class Broker:
         return exchanges.nameless if name == NAMELESS else exchanges.require(name)
 
     def change_policy(self, settings: Mapping[str, Any]) -> None:
-        """Change ``[policy]`` settings for future use. Raise ``ValueError`` listing all invalid ones."""
+        """Change ``[policy]`` settings. Open connections keep their permissions.
+
+        Raise ``ValueError`` listing all invalid settings.
+        """
         config = replace(self.config, **self.admission.validate_changes(settings))
         self.config = self.admission.config = self.nodes.config = config
 
@@ -341,7 +352,10 @@ class Broker:
         return [ConnectionView(connection) for connection in self.opened_connections()]
 
     def estimated_blocks(self) -> int:
-        """Estimate how many allocator blocks the broker's contents need, so that the rest can be counted as garbage."""
+        """Estimate how many memory blocks (as in ``sys.getallocatedblocks``) the queues, messages and connections need.
+
+        The caller treats blocks beyond this estimate as garbage.
+        """
         queued = sum(_BLOCKS_PER_QUEUE + _BLOCKS_PER_MESSAGE * queue.depth for queue in self.nodes.queues.values())
         return queued + sum(connection.estimated_blocks() for connection in self._connections)
 
@@ -353,7 +367,10 @@ class Broker:
 
     @property
     def store_version(self) -> int:
-        """A number that rises with every administrative change to the store."""
+        """A counter of the administrative changes to the store, such as declaring a queue.
+
+        If it rises while a request is handled, the response must wait until the store has synced.
+        """
         return 0 if self.journal is None else self.journal.version
 
     @property
@@ -363,7 +380,10 @@ class Broker:
         return 0 if limit == maxsize else limit
 
     def check_memory(self, size: int, *, stored: bool) -> None:
-        """Measure the memory in use and reject a message that does not fit."""
+        """Measure the memory in use, and raise ``Rejection`` if a message of ``size`` bytes does not fit.
+
+        ``stored`` means that the message will be written to disk, so its body need not stay in memory.
+        """
         memory = self.memory
         queued = sum(queue.memory_size for queue in self.nodes.queues.values()) - self.nodes.subscriptions.shared_size()
         store_overhead = 0 if self.store is None else self.store.memory_size

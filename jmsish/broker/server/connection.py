@@ -4,7 +4,7 @@ Events are handled in frame order. Handlers only mark queues for dispatch; the b
 of all connections.
 
 ``link.context`` is the link's handler, such as an ``OutgoingLink``, ``IncomingLink`` or ``ControlLink``.
-``session.context`` is the list of the session's handlers.
+``session.context`` is the list of the session's handlers. A *control link* is a link to the transaction coordinator.
 """
 
 from __future__ import annotations
@@ -46,7 +46,10 @@ if TYPE_CHECKING:
 
 
 DISPOSITION_BATCH: Final = 1000
-"""Deliveries of one disposition that are processed in one go (one to four milliseconds). A default prefetch fits."""
+"""Most deliveries of one disposition frame to process at once (1 to 4 ms).
+
+Acknowledging a full default prefetch buffer stays within this limit.
+"""
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -60,10 +63,10 @@ class _DispositionJob:
         self._connection = connection
         self._pause = DispatchPause()
         self.eof_pending = False
-        """Whether the input has ended. The end is handled only after everything that the peer sent before it."""
+        """Whether the peer's input ended during this job. That is handled last, after everything sent before it."""
 
     def pause_queues(self, deliveries: list[Delivery]) -> None:
-        """Pause the queues of these deliveries until the whole disposition has been applied."""
+        """Pause dispatch from the queues of these deliveries until the whole disposition has been applied."""
         for link in {delivery.link for delivery in deliveries}:
             if isinstance(link.context, OutgoingLink):
                 self._pause.add(link.context.queue)
@@ -106,15 +109,17 @@ CLOSE_EXISTING: Final = 1
 def _takes_precedence(older: ServerConnection, newer: ServerConnection) -> bool:
     """Return whether a new connection must be refused because an existing one has the same container id.
 
-    The older connection's policy wins. A user can never evict another user's connection.
+    The older connection's sole-connection policy applies, or the newer one's if the older has none. Even under
+    ``CLOSE_EXISTING``, a user can never evict another user's connection.
     """
     policy = newer.sole_policy if older.sole_policy is None else older.sole_policy
     return policy == REFUSE_NEW or (policy is not None and older.identity != newer.identity)
 
 
 OUTPUT_LIMIT: Final = 1 << 15
-"""Bytes of pending output at which dispatch to a connection stops until the driver takes them. That is 100 to 200
-small messages, or 0.3 ms of work, before other connections get a turn.
+"""Bytes of messages to dispatch to a connection before waiting for the driver to take its output.
+
+That is 100 to 200 small messages, or 0.3 ms of work, before other connections get a turn.
 """
 
 
@@ -134,13 +139,16 @@ class ServerConnection(BaseConnection):
         self.selector_size = 0
         """Total size of the selectors on the connection's links."""
         self.stalled: list[OutgoingLink] = []
-        """Consumers that have credit but wait for output space or the session window."""
+        """Consumers that have credit but wait for output space, the session window or fewer unsettled messages."""
         self.half_sent: list[tuple[OutgoingLink, Delivery, Entry]] = []
-        """Pre-settled messages with frames waiting for the session window. They stay queued until fully sent."""
+        """Pre-settled messages with frames still waiting for the session window.
+
+        Each message is removed from its queue only once it is fully sent.
+        """
         self.held_control_links: list[ControlLink] = []
         """Control links whose responses wait until an aborted transfer has been sent."""
         self.needs_credit: list[IncomingLink] = []
-        """Links that received messages in this batch and may need more credit."""
+        """Links that received messages in the engine events being handled. Their credit is topped up afterwards."""
         self.transactions: dict[bytes, Transaction] = {}
         self.reply_queues: dict[str, Queue] = {}
         """The queues of links that receive management responses, by reply address."""
@@ -161,7 +169,7 @@ class ServerConnection(BaseConnection):
     # --- input and output
 
     def begin_waiting(self) -> None:
-        """Hold back input while a job for this connection runs."""
+        """Make the driver hold back this connection's input until the matching ``end_waiting``. Calls can be nested."""
         self._pending_jobs += 1
         self.is_busy = True
 
@@ -179,7 +187,10 @@ class ServerConnection(BaseConnection):
         self.broker.with_output[self] = None
 
     def output_set(self) -> dict[ServerConnection, None]:
-        """Return the broker's set of connections with output. Consumers update it directly, to save a call."""
+        """Return the broker's set of connections with output.
+
+        Consumers add their connection to it directly, which saves a call of ``schedule_output`` per message.
+        """
         return self.broker.with_output
 
     @property
@@ -195,7 +206,8 @@ class ServerConnection(BaseConnection):
     def _release_output(self, error: str | None) -> None:
         self._output_holds -= 1
         if error is not None and not self._store_failed:
-            # The confirmation is already encoded. Discard it and close, which leaves the request in doubt.
+            # The write failed, but the held output already confirms it. Discard that output and close, so that the peer
+            # treats the result of its request as unknown.
             self._store_failed = True
             while self.engine.take_output():
                 pass
@@ -203,7 +215,10 @@ class ServerConnection(BaseConnection):
         self.schedule_output()
 
     def take_output(self) -> bytes:
-        """Return the pending output. This frees space, so the next step may produce more."""
+        """Return the pending output, or nothing while it is held back for the store.
+
+        This resets ``output_space``, so the next ``Broker.step`` can dispatch more messages.
+        """
         if self.engine.has_events:
             self.process_events()
         if self._output_holds:
@@ -232,7 +247,7 @@ class ServerConnection(BaseConnection):
         return bool(self.stalled or self.half_sent or self.held_control_links or self.ended or self._cleanup)
 
     def _resume(self) -> None:
-        """Resume stalled consumers, settle fully sent pre-settled messages and release held control responses."""
+        """Continue whatever in ``stalled``, ``half_sent`` and ``held_control_links`` is no longer blocked."""
         stalled, self.stalled = self.stalled, []
         for consumer in stalled:
             if consumer.ended:
@@ -256,11 +271,12 @@ class ServerConnection(BaseConnection):
 
     def _opened(self) -> None:
         self._answer_open()
-        # Fixed from here on: configuration changes apply only to new connections.
+        # The message size limit is fixed from here on: configuration changes apply only to new connections.
         policy_limit = self.permissions.max_message_size
         limit = min(filter(None, (policy_limit, self.broker.max_message_size)), default=0)
         if limit != policy_limit:
-            # The memory budget varies by machine, and could overflow a client that keeps the limit in 32 bits.
+            # Announce only the policy's limit. The lower one comes from the memory budget or the store. It varies by
+            # machine, and could overflow a client that keeps the limit in 32 bits.
             self.engine.announced_message_size = policy_limit
         self.engine.limit_message_size(limit, self._batch)
 
@@ -317,7 +333,7 @@ class ServerConnection(BaseConnection):
 
     def _attached(self, link: Link) -> None:
         if self.ended or link.session.output_closed:
-            return  # a later frame of the same batch has ended the session
+            return  # a later frame, already read by the engine, has ended the session
         link.context = handler = answer_attach(self, link)
         if handler is not None:
             link.session.context.append(handler)
@@ -395,14 +411,18 @@ class ServerConnection(BaseConnection):
     ) -> None:
         if self.engine.pending_disposition is not None:
             self._defer_remainder(deliveries, may_requeue(state, settled))
-        # A sender's dispositions change nothing: its deliveries were decided on arrival.
+        # Ignore dispositions that the peer sends as a sender: the broker alone decides the outcome of its messages.
         if not sender_role:
             apply_disposition(self, session, deliveries, state, settled)
             if self.uses_store and not settled and not isinstance(state, TransactionalState):
                 self.hold_output()  # the receiver waits for the broker to confirm the outcome by settling
 
     def _defer_remainder(self, deliveries: list[Delivery], requeues: bool) -> None:
-        """Schedule the rest of a disposition that is too large for one batch."""
+        """Start a job for the rest of a disposition that covers more than ``DISPOSITION_BATCH`` deliveries.
+
+        ``requeues`` means that the disposition can return messages to their queues, which are then paused until it has
+        been applied in full.
+        """
         if self.disposition_job is None:
             self.disposition_job = _DispositionJob(self)
             self.begin_waiting()
@@ -444,13 +464,13 @@ class ServerConnection(BaseConnection):
         return False
 
     def is_aborting(self) -> bool:
-        """Return whether an aborted transfer is still waiting for a session window."""
+        """Return whether the frame that aborts an outgoing transfer is still waiting for a session window."""
         return any(item.delivery.aborted for session in self._sessions for item in session.backlog)
 
     def flush_dispositions(self, current: EngineSession) -> None:
         """Flush the dispositions of all sessions other than ``current``.
 
-        The controller must learn the outcomes of a transaction's deliveries before the result of its discharge (AMQP
+        The client must learn the outcomes of a transaction's deliveries before the result of its discharge (AMQP
         4.4.4.1).
         """
         for session in self._sessions:
@@ -489,7 +509,10 @@ class ServerConnection(BaseConnection):
         self._cleanup.ended(session)
 
     def _abandon_all(self, deliveries: list[Delivery]) -> None:
-        """Apply the default outcomes. The job keeps its own map of consumers, since links are freed before it ends."""
+        """Start a job that applies each link's default outcome to these unsettled deliveries.
+
+        The job gets its own map from link to consumer, because ``link.context`` may be cleared before it finishes.
+        """
         links = ((link, link.context) for link in {delivery.link for delivery in deliveries})
         consumers = {link: consumer for link, consumer in links if isinstance(consumer, OutgoingLink)}
         self.broker.jobs.start(AbandonJob(self.broker.settlement, deliveries, consumers))
@@ -502,7 +525,8 @@ class ServerConnection(BaseConnection):
             for event in self.engine.finish_disposition():  # a disposition frame applies in full or not at all
                 self._disposed(*event[1:])
         self.ended = True
-        # Roll back first, so that messages retired in a transaction count as rolled back rather than abandoned.
+        # Roll back first, so that messages acknowledged in a transaction are treated as rolled back, not as deliveries
+        # that never got an outcome.
         for session in self._sessions:
             for handler in session.context:
                 if isinstance(handler, ControlLink):
@@ -521,7 +545,10 @@ class ServerConnection(BaseConnection):
         self.broker.forget(self)
 
     def drop_batch(self) -> None:
-        """Discard the rest of the batch and apply the default outcome to deliveries that it would have settled."""
+        """Discard the engine events not yet handled.
+
+        Deliveries whose dispositions are discarded with them get their link's default outcome.
+        """
         settlement = self.broker.settlement
         for event in self._batch:
             if event[0] == events.DISPOSED:
