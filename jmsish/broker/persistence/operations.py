@@ -52,8 +52,7 @@ class OperationWriter:
         self._submit(connection, Operation(), (post,), done)
 
     def commit(self, transaction: Transaction, done: Completion) -> None:
-        """Write a transaction's changes atomically, commit it (or roll it back if the write failed) and call ``done``.
-        """
+        """Write a transaction's changes atomically, commit it (or roll back if that failed) and call ``done``."""
         connection = transaction.connection
         enlistments, posts = transaction.finish()
         operation = Operation()
