@@ -1,7 +1,8 @@
-"""Tracks the freezes that enclose the running code, so that a send inside one fails instead of deadlocking.
+"""Tracks the freezes whose ``with`` blocks enclose the running code, so that a send fails instead of deadlocking.
 
-A context variable is used because tasks and ``asyncio.to_thread`` calls started in the block inherit it, and
-awaiting them would deadlock too.
+A message for a frozen exchange waits until the block ends, so a send from inside the block could never finish. A
+context variable is used because tasks and ``asyncio.to_thread`` calls started in the block inherit it, and awaiting
+their sends would deadlock too.
 """
 
 from __future__ import annotations
@@ -20,17 +21,23 @@ if TYPE_CHECKING:
 
 
 class EnteredFreeze(Protocol):
-    """A freeze whose block has been entered."""
+    """A freeze whose ``with`` block has been entered. :class:`jmsish.freezing.Freeze` implements this."""
 
     @property
     def is_held(self) -> bool:
         """Whether the freeze is still in effect."""
 
     def blocks_send(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
-        """Return the exchange at which this freeze would block a message sent to the broker ``peer``, or None."""
+        """Return the name of the frozen exchange at which a message would wait for this freeze's owner, or None.
+
+        ``peer`` is the broker that the message is sent to.
+        """
 
     def blocks_change(self, freezes: FreezeManager, names: Iterable[str], caller: object) -> str | None:
-        """Return the first of the named exchanges for which this freeze would block ``caller``, or None."""
+        """Return the first of ``names`` that this freeze holds, or None.
+
+        The result is also None if ``caller`` owns this freeze, or if ``freezes`` belongs to another broker.
+        """
 
 
 ENCLOSING: Final[ContextVar[tuple[EnteredFreeze, ...]]] = ContextVar("jmsish_held", default=())

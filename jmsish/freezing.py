@@ -55,7 +55,7 @@ def name_of(node: Name) -> str:
 
 
 def named_items(items: Iterable[BindingSpec]) -> list[BindingSpec]:
-    """Replace queue objects with their names in the items of a rebind."""
+    """Return the ``add`` or ``remove`` items of a ``rebind`` call, with each queue object replaced by its name."""
     return [
         (name_of(item[0]), *item[1:]) if isinstance(item, (tuple, list)) and item else item
         for item in items
@@ -73,7 +73,7 @@ def current_owner() -> object:
 
 
 def _asyncio() -> Any:
-    """Return asyncio if it is already imported. Otherwise no loop can be running, so skip the slow import."""
+    """Return asyncio if it is already imported, else None. Without it no loop can run, so skip the slow import."""
     return sys.modules.get("asyncio")
 
 
@@ -126,12 +126,15 @@ def change(
         if not change.done.done():
             driver.call(lambda: change.fail(IllegalStateError("the change was abandoned")))
         raise
-    driver.sync()  # after a wait, another thread has made the change
+    driver.sync()  # a change that had to wait was made by another thread, and may not be on disk yet
     return result
 
 
 def _check_reentry(freezes: FreezeManager, names: Iterable[str], caller: object) -> None:
-    """Raise FreezeReentryError if a task or thread started inside a freeze would wait for that freeze."""
+    """Raise FreezeReentryError if the caller was started inside a block that freezes one of the named exchanges.
+
+    The block may be waiting for this task or thread, so waiting for the freeze to end could deadlock.
+    """
     for freeze in _freeze_context.ENCLOSING.get():
         name = freeze.blocks_change(freezes, names, caller)
         if name is not None:
@@ -221,10 +224,11 @@ class Freeze:
     exchanges are frozen, select one with :meth:`exchange`.
 
     Raises:
-        FreezeTimeoutError: On entry, another owner held an exchange for longer than ``timeout``.
+        FreezeTimeoutError: On entry, another thread, task or connection kept an exchange frozen beyond ``timeout``.
         FreezeReentryError: On entry, waiting would deadlock.
-        FreezeExpiredError: On exit, ``max_hold`` had passed on the broker's clock. Nothing was changed.
-        InvalidDestinationError: An exchange does not exist, or the target of a staged binding was deleted.
+        FreezeExpiredError: On exit, the freeze had lasted longer than ``max_hold`` seconds on the broker's clock.
+            Nothing was changed.
+        InvalidDestinationError: An exchange does not exist, or a queue or exchange bound in the block was deleted.
     """
 
     def __init__(
@@ -371,14 +375,21 @@ class Freeze:
         return _call(self._driver, lambda: action(freeze.hold_of(name).changes))
 
     def blocks_send(self, peer: str, address: str, capability: str, payload: bytes) -> str | None:
-        """Return the exchange at which this freeze would block a message, or None. For internal use."""
+        """Return the name of the frozen exchange at which a message would wait for this freeze's owner, or None.
+
+        ``peer`` is the broker that the message is sent to. Only ``vm://`` sends to this freeze's broker are detected.
+        For internal use.
+        """
         freeze = self._freeze
         if freeze is None or not freeze.is_held or peer != f"vm://{self._driver.name}":
             return None
         return _call(self._driver, lambda: self._freezes.blocking_exchange(freeze, address, capability, payload))
 
     def blocks_change(self, freezes: FreezeManager, names: Iterable[str], caller: object) -> str | None:
-        """Return the first named exchange for which this freeze would block ``caller``, or None. For internal use."""
+        """Return the first of ``names`` that this freeze holds, or None. For internal use.
+
+        The result is also None if ``caller`` owns this freeze, or if ``freezes`` belongs to another broker.
+        """
         freeze = self._freeze
         if freeze is None or not freeze.is_held or freezes is not self._freezes or freeze.owner is caller:
             return None

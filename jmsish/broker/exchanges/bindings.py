@@ -1,4 +1,4 @@
-"""Active bindings, and the results of matching a message against them.
+"""The run-time form of bindings, and the results of matching a message against them.
 
 Each binding counts the messages that it matches. To keep routing fast, a message only adds one *hit* to the cached
 `Match`. The hits are *flushed*, that is, added to the counter of each binding, later.
@@ -30,7 +30,7 @@ def target_id(target: Queue | Exchange | Binding) -> str:
 
 
 class ActiveBinding:
-    """A binding with its resolved target, message filter and match counter."""
+    """A binding with the queue or exchange that it routes to (its *target*), its filter and its message counter."""
 
     __slots__ = ("accepts", "sole_match", "options", "binding", "counted", "exchange", "node", "queue", "target")
 
@@ -39,14 +39,14 @@ class ActiveBinding:
     ) -> None:
         self.binding = binding
         self.target = target_id(target)
-        """The id of the bound queue or exchange."""
+        """The bound queue or exchange as ``kind:name``; see `target_id`."""
         self.node = target
-        # Routing reads these for every binding; exactly one of them is set.
+        # Exactly one of these two is set, which saves routing a type check for every binding.
         self.queue = target if isinstance(target, Queue) else None
         self.exchange = None if isinstance(target, Queue) else target
         self.options = options
         self.accepts = _combine_filters(accepts, options.selects)
-        """The binding's filter, or None to accept every message that the table matches."""
+        """The binding's filter, or None to accept every message that matches the binding's key or headers."""
         self.counted = 0
         """Matched messages, excluding hits that a Match has not flushed yet."""
         self.sole_match: Match | None = None
@@ -54,13 +54,13 @@ class ActiveBinding:
 
     @property
     def matched(self) -> int:
-        """The number of matched messages. It is exact once the table has flushed its hits."""
+        """The number of messages that the binding has matched. It can lag until `BindingTable.flush_hits` is called."""
         if self.sole_match is None or self.accepts is not None or self.queue is None:
             return self.counted  # filtered and exchange-to-exchange bindings count each message directly
         return self.counted + self.sole_match.hits
 
     def retire(self) -> None:
-        """Finalise the counter when the binding is removed."""
+        """Move the hits of ``sole_match`` into ``counted`` and drop that match, once the binding has been removed."""
         self.counted, self.sole_match = self.matched, None
 
 
@@ -98,7 +98,10 @@ class TargetQueues:
                 queue.add(arrival.copy())
 
     def capacity_error(self, messages: int, size: int) -> str | None:
-        """Return why one of the queues has no room, or None. Delivery is to all queues or none."""
+        """Return why one of the queues has no room for the messages, or None if all have room.
+
+        A message goes to all its queues or to none, so one full queue is enough to refuse it.
+        """
         for queue in self.queues:
             if queue.limited and not queue.deleted:
                 reason = queue.capacity_error(messages, size)
@@ -111,16 +114,19 @@ NO_TARGETS: Final = TargetQueues(())
 
 
 class Match:
-    """The bindings of one table that match a key, grouped for fast routing."""
+    """The bindings of an exchange that match a routing key or a set of headers, grouped for fast routing."""
 
     __slots__ = ("_unfiltered", "bindings", "filtered", "hits", "is_static", "skips_flush", "has_exchanges", "targets")
 
     def __init__(self, bindings: tuple[ActiveBinding, ...]) -> None:
         self.bindings = bindings
         self.hits = 0
-        """Messages not yet added to the unfiltered bindings' counters; this keeps counting O(1) per message."""
+        """Messages routed by this match that are not yet in the counters of its unfiltered queue bindings.
+
+        Counting here costs one increment per message, however many bindings match.
+        """
         self.skips_flush = len(bindings) < 2
-        """Whether hits never need flushing, because a sole binding reads them directly."""
+        """Whether hits never need flushing: there is at most one binding, and its ``matched`` reads them directly."""
         self._unfiltered = tuple(
             binding for binding in bindings if binding.accepts is None and binding.queue is not None
         )
@@ -151,7 +157,7 @@ class Match:
         return cls(matched) if matched else NO_MATCH
 
     def flush_hits(self) -> int:
-        """Add the hits to the bindings' counters and return the amount of work done."""
+        """Add the hits to the bindings' counters. Return the cost: 1 plus the number of counters updated."""
         hits, self.hits = self.hits, 0
         if not hits:
             return 1
@@ -160,7 +166,7 @@ class Match:
         return 1 + len(self._unfiltered)
 
     def select(self, payload: bytes, count: int, origin: object) -> TargetQueues:
-        """Return the target queues after applying the bindings' filters."""
+        """Return the queues of the unfiltered bindings, plus those of the bindings whose filter accepts the message."""
         queues = dict.fromkeys(self.targets.queues)
         for binding, accepts, queue in self.filtered:
             if accepts(payload, count, origin):

@@ -1,4 +1,7 @@
-"""Stages changes to the bindings of an exchange and commits them atomically."""
+"""Stages changes to the bindings of an exchange and commits them atomically.
+
+A binding's *target* is the queue or exchange that it routes to. A *target id* identifies it as ``kind:name``.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ BindingSpec = Binding | Sequence[Any]
 
 
 class ChangeSet:
-    """Uncommitted binding changes for one exchange. ``table`` shows their result.
+    """Uncommitted binding changes for one exchange. ``table`` is the binding table with them applied.
 
     The caller must prevent other changes to the exchange until the commit, for example with a freeze.
     """
@@ -77,7 +80,10 @@ class ChangeSet:
         return True
 
     def _remove_others(self, key: str, target: str) -> bool:
-        """Remove other targets' bindings with this key, to make way for an exclusive binding."""
+        """Remove other targets' bindings with this key, and return whether there were any.
+
+        This makes way for a binding with ``qpid.exclusive-binding``, which takes the key for itself.
+        """
         others = [active for active in self.table.for_key(key) if active.target != target]
         for active in others:
             self._remove(active)
@@ -89,7 +95,10 @@ class ChangeSet:
         self._targets[active.target] = None
 
     def unbind(self, target: Queue | Exchange, key: str = "") -> bool:
-        """Remove a binding and return whether it existed. Equivalent patterns match."""
+        """Stage the removal of a binding and return whether it existed.
+
+        Topic patterns are normalised before comparison, so the key need not be spelled as it was bound.
+        """
         active = self.table.find(target_id(target), self.exchange.normalise_key(key))
         if active is None:
             return False
@@ -105,9 +114,9 @@ class ChangeSet:
             self._targets[target] = None
 
     def unbind_deleted(self, target: str) -> bool:
-        """Remove the bindings of a deleted target and return whether any of them was uncommitted.
+        """Remove the bindings of a deleted target and return whether this change set had added any of them.
 
-        A new target with the same name keeps its bindings.
+        If a new queue or exchange has since been created with the same name, its bindings are kept.
         """
         added = False
         for active in self.table.for_target(target):
@@ -119,7 +128,7 @@ class ChangeSet:
     # --- savepoints
 
     def savepoint(self) -> Savepoint:
-        """Capture the current state."""
+        """Return a savepoint of the changes staged so far, for `roll_back_to`."""
         return self.table, len(self._added), len(self._removed), dict(self._targets)
 
     def roll_back_to(self, savepoint: Savepoint) -> None:
@@ -142,7 +151,7 @@ class ChangeSet:
             raise
 
     def add(self, item: BindingSpec, *, replace: bool = False) -> bool:
-        """Stage a binding, identifying it in any error."""
+        """Stage a binding and return whether anything changed. Error messages start with a description of ``item``."""
         try:
             name, key, arguments, kind = self._unpack(item)
             return self.bind(self._target(name, kind), key, None, arguments, replace=replace)
@@ -176,9 +185,10 @@ class ChangeSet:
         return registry.require(name) if kind == EXCHANGE else registry.queue(name)
 
     def commit(self) -> None:
-        """Install the new table.
+        """Replace the exchange's binding table with the staged one.
 
-        If the exchange keeps its last message (``initial_value``), offer it to new bindings.
+        If the exchange keeps its last message (the ``initial_value`` setting), send that message to each new binding
+        that matches it. An auto-delete exchange that is left unused is deleted.
         """
         exchange, base, table = self.exchange, self._base, self.table
         if exchange.table is not base:

@@ -1,4 +1,7 @@
-"""An exchange: routes messages through its binding table and counts the outcomes."""
+"""An exchange: routes messages through its binding table and counts the outcomes.
+
+A binding's *target* is the queue or exchange that it routes to.
+"""
 
 from __future__ import annotations
 
@@ -49,21 +52,21 @@ class Exchange:
         self.type = type
         self.registry = registry
         self.owner = owner
-        """The connection a temporary topic belongs to."""
+        """The only connection that may subscribe, if this is an exclusive temporary topic; otherwise None."""
         self.table: BindingTable = TABLES[type]()
         self.gate = Gate(name)
         """Holds back messages and binding changes while the exchange is frozen."""
         self.deleted = False
         self.publishers: dict[Publisher, None] = {}
         self.alternate: Exchange | None = None
-        """Receives messages that reach no queue."""
+        """The exchange that receives the messages that reach no queue from this one."""
         self.alternate_of: dict[Exchange, None] = {}
         """The exchanges that use this one as their alternate."""
         self.routed = self.dropped = self.rejected = self.released = self.received_bytes = 0
         self.sequence = 0
-        """The last sequence number assigned."""
+        """The last number written to a message's ``qpid.msg_sequence`` annotation, if ``settings.sequence`` is on."""
         self.last: tuple[str, Arrival] | None = None
-        """The last key and message, kept if ``initial_value`` is set."""
+        """The latest message and its routing key, kept for new bindings if ``settings.initial_value`` is on."""
         self.apply_settings(settings)
 
     def apply_settings(self, settings: ExchangeSettings) -> None:
@@ -76,9 +79,9 @@ class Exchange:
             alternate.alternate_of[self] = None
         self.alternate, self.settings = alternate, settings
         self.unroutable = settings.unroutable or (REJECT if self.type == DIRECT else DISCARD)
-        """The outcome of a message that reaches no queue, unless its link overrides it."""
+        """Whether to discard, reject or release a message that reaches no queue. The sender's link can override it."""
         self.simple = alternate is None and not (settings.sequence or settings.initial_value)
-        """Whether routing needs only a table lookup."""
+        """Whether the exchange has no alternate, sequence numbers or initial value, each of which needs a Traversal."""
         if not settings.initial_value:
             self.last = None
         self.registry.on_change(self, None)
@@ -97,8 +100,8 @@ class Exchange:
     ) -> TargetQueues:  # hot path
         """Return the queues for a message, and update the counters.
 
-        ``count`` is the message's delivery count and ``origin`` the sending connection; filters use both.
-        ``unroutable`` overrides the exchange's setting.
+        ``count`` is the message's delivery count and ``origin`` the sending connection; binding filters use both.
+        ``unroutable`` overrides ``self.unroutable``, the outcome to count if the message reaches no queue.
 
         Raise GateClosed if any exchange on the route is frozen. Nothing is counted then, and the caller retries
         later.
@@ -145,7 +148,10 @@ class Exchange:
         self.rejected += 1
 
     def count_forwarded(self, reached: bool) -> None:
-        """Count a message from another exchange. If it reaches no queue from here, the sender is not notified."""
+        """Count a message that came from another exchange: as routed if it ``reached`` a queue, else as dropped.
+
+        It never counts as rejected or released, because only the first exchange decides the sender's outcome.
+        """
         if reached:
             self.routed += 1
         else:
@@ -172,7 +178,10 @@ class Exchange:
         return tuple(queues)
 
     def send_initial(self, binding: ActiveBinding, previous: BindingTable) -> None:
-        """Send the last message to a new binding if it matches, unless an older binding already delivered it."""
+        """Send the exchange's last message (``self.last``) to a new binding's target, if the binding matches it.
+
+        Send nothing if the target already had a matching binding in ``previous``, the table before the change.
+        """
         assert self.last is not None
         key, arrival = self.last
         payload = arrival.payload
@@ -228,7 +237,10 @@ class Exchange:
         return changed
 
     def unbind(self, target: Queue | Exchange, key: str = "") -> bool:
-        """Remove a binding and return whether it existed. Equivalent patterns match."""
+        """Remove a binding and return whether it existed.
+
+        Topic patterns are normalised before comparison, so the key need not be spelled as it was bound.
+        """
         changes = self._changes_if_open()
         changed = changes.unbind(target, key)
         changes.commit()
@@ -241,7 +253,7 @@ class Exchange:
         changes.commit()
 
     def unbind_all(self, target: str) -> None:
-        """Remove the bindings of a deleted target, now or when the current freeze ends."""
+        """Remove the bindings of a deleted target (``kind:name``), now or when the current freeze ends."""
         hold = self.gate.hold
         if hold is not None:
             hold.on_target_deleted(target)
@@ -251,7 +263,10 @@ class Exchange:
         changes.commit()
 
     def require_binding(self, target: str, key: str) -> ActiveBinding:
-        """Return a binding with its counter up to date; raise InvalidDestinationError if it does not exist."""
+        """Return the binding of a target (``kind:name``) and key, with its count of matched messages up to date.
+
+        Raise InvalidDestinationError if there is no such binding.
+        """
         binding = self.table.find(target, self.normalise_key(key))
         if binding is None:
             kind, _, name = target.partition(":")
@@ -287,7 +302,7 @@ class Exchange:
 
 
 class InitialValueDelivery(Waiter):
-    """Delivers an exchange's last message to a newly bound exchange, waiting if that is frozen."""
+    """Delivers an exchange's last message to an exchange newly bound to it, waiting for any freeze on the route."""
 
     __slots__ = ("_arrival", "_count", "_exchange", "_key")
 

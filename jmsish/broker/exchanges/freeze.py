@@ -3,7 +3,12 @@
 Each exchange has a *gate* that holds back traffic while it is frozen (see `gates`). The *owner* of a freeze is the
 connection, thread or task that requested it. A freeze acquires its exchanges' gates in name order to avoid deadlock.
 The owner's changes are committed atomically on release, or discarded. Messages and other callers' changes wait at the
-gate. Deleting a bound target does not wait; its bindings are removed when the hold ends, before routing resumes.
+gate. When the freeze ends, the gate is *thawed* and resumes these *waiters* in order.
+
+A *target* is a queue or exchange that a binding routes to. Deleting one does not wait for a freeze; its bindings are
+removed when the hold ends, before routing resumes.
+
+An owner may freeze an exchange that it already holds. The *nested* freeze then shares the *outer* freeze's hold.
 
 A freeze also ends after ``max_hold`` seconds on the broker's clock, or when its owner goes away. Connections report
 that they have closed; threads and tasks are polled while anything waits at the gate.
@@ -46,9 +51,9 @@ class Hold:
         self.freeze = freeze
         self._changes: ChangeSet | None = None
         self.deleted_targets: dict[str, None] = {}
-        """The ids of targets deleted during the hold."""
+        """The ids (``kind:name``) of the queues and exchanges that were deleted during the hold."""
         self.missing_target: str | None = None
-        """A deleted target that had a staged binding, which makes the commit fail."""
+        """The id of a target that was deleted after a binding to it was staged. If set, the commit fails."""
         self.check_scheduled = False
         """Whether a check that the owner is alive has been scheduled."""
 
@@ -120,9 +125,12 @@ class Freeze(Waiter):
         self.granted.set_running_or_notify_cancel()  # so that a waiter cannot cancel the future
         self.holds: list[Hold] = []
         self.inner: list[tuple[Hold, Savepoint]] = []
-        """Holds shared with an outer freeze of the same owner, each with a savepoint."""
+        """The holds that this freeze shares with an outer freeze of the same owner.
+
+        Each comes with a savepoint, so that this freeze's changes can be discarded without losing earlier ones.
+        """
         self.revoke_reason = ""
-        """The reason, if the broker ended the freeze."""
+        """Why the broker ended the freeze before its owner released it, or an empty string."""
 
     def __repr__(self) -> str:
         return f"<Freeze of {', '.join(self.names)} {('waiting', 'holding', 'ended')[self.state]}>"
@@ -133,7 +141,11 @@ class Freeze(Waiter):
         return self.state == HOLDING
 
     def hold_of(self, name: str) -> Hold:
-        """Return the hold on an exchange; raise FreezeExpiredError or IllegalStateError if not holding."""
+        """Return this freeze's hold on the named exchange.
+
+        Raise FreezeExpiredError if the broker has ended the freeze, or IllegalStateError if it is not in effect for
+        another reason.
+        """
         if self.state != HOLDING:
             raise self.expired_error() if self.revoke_reason else IllegalStateError("the exchange is not frozen")
         for hold in (*self.holds, *(shared for shared, _ in self.inner)):
@@ -230,7 +242,7 @@ DRAIN_BATCH: Final = 2000
 
 
 AddressLookup = Callable[[str, str], "tuple[Exchange, str | None] | None"]
-"""Resolves an address and its terminus capability to an exchange and routing key."""
+"""Resolves an address and a terminus capability, such as ``topic``, to an exchange and routing key, or to None."""
 
 
 class FreezeManager:
@@ -241,7 +253,7 @@ class FreezeManager:
         self._lookup = lookup
         self._timers = timers
         self._by_owner: dict[object, list[Freeze]] = {}
-        """Freezes that are waiting or holding."""
+        """Each owner's freezes that have not ended, in the order requested."""
         self.unfinished: list[Gate] = []
         """Thawed gates with waiters left for the next broker step."""
 
@@ -288,9 +300,10 @@ class FreezeManager:
             self._timers.call_at(self._timers.now() + timeout, CallbackTimer(on_timeout))
 
     def _would_deadlock(self, freeze: Freeze) -> bool:
-        """Return whether the gate's holder waits, directly or indirectly, for this freeze's owner.
+        """Return whether the owner that blocks this waiting freeze is itself waiting, even indirectly, for its owner.
 
-        Queueing behind another freeze of the same owner also deadlocks, which can happen in a signal handler.
+        Queueing behind another freeze of the same owner also deadlocks. That can happen if a signal handler requests a
+        freeze while its thread is waiting for one.
         """
         if any(other is not freeze and other.gate is freeze.gate for other in self._by_owner[freeze.owner]):
             return True
@@ -310,9 +323,9 @@ class FreezeManager:
         return False
 
     def grant(self, freeze: Freeze) -> None:
-        """Start the hold once all gates are acquired."""
+        """Put a freeze into effect once it has acquired all its gates, and start its ``max_hold`` timer."""
         freeze.state = HOLDING
-        if freeze.holds:  # otherwise the outer freeze's limit applies
+        if freeze.holds:  # if all its holds are shared, the outer freeze's max_hold applies
             self._timers.call_at(self._timers.now() + freeze.max_hold, freeze)
         freeze.granted.set_result(None)
 
@@ -379,7 +392,11 @@ class FreezeManager:
                 hold.exchange.registry.delete_if_unused(hold.exchange)
 
     def _transfer_holds(self, freeze: Freeze, commit: bool) -> None:
-        """Pass shared holds to a nested freeze that outlives the outer one, as one requested by management can."""
+        """Transfer this freeze's holds to any nested freeze that still uses them.
+
+        This is needed when an owner ends its outer freeze first. Without ``commit``, the changes staged on those holds
+        are discarded.
+        """
         for other in self._by_owner.get(freeze.owner, ()):
             shared = [(hold, savepoint) for hold, savepoint in other.inner if hold.freeze is freeze]
             for hold, savepoint in shared:
@@ -440,7 +457,10 @@ class FreezeManager:
         self.watch_owner(gate)
 
     def watch_owner(self, gate: Gate) -> None:
-        """Check that the gate's owning thread or task is alive, and schedule the next check."""
+        """Check that the thread or task that has frozen the gate is still running, and schedule the next check.
+
+        If it has ended, end its freezes. Do nothing if the owner is a connection.
+        """
         hold = gate.hold
         if not isinstance(hold, Hold):
             return
@@ -466,10 +486,10 @@ class FreezeManager:
     def write(
         self, exchange: Exchange, action: Callable[[], Any], owner: object = None, *, timeout: float | None = None
     ) -> PendingChange:
-        """Run ``action`` now or when the gate admits it. The ``done`` future receives its result.
+        """Run ``action``, which changes the exchange, now or after the freezes that block it have ended.
 
-        The future fails with FreezeTimeoutError after ``timeout`` seconds. Raise FreezeReentryError if ``owner``
-        holds the exchange.
+        The returned change's ``done`` future receives the action's result, or fails with FreezeTimeoutError after
+        ``timeout`` seconds. Raise FreezeReentryError if ``owner`` itself has frozen the exchange.
         """
         if owner is not None and self.is_held_by(exchange, owner):
             raise FreezeReentryError(
@@ -486,7 +506,10 @@ class FreezeManager:
         return change
 
     def blocking_exchange(self, freeze: Freeze, address: str, capability: str, payload: bytes) -> str | None:
-        """Return the name of the exchange at which this freeze's owner would block a message, or None."""
+        """Return the name of the first frozen exchange on a message's route if this freeze's owner holds it.
+
+        Return None if another owner holds it, or if no exchange on the route is frozen.
+        """
         topic = self._lookup(address, capability)
         if topic is None:
             return None

@@ -1,9 +1,9 @@
-"""The gate that holds back traffic while an exchange is frozen (after QPID-4616).
+"""The gate that holds back traffic while an exchange is frozen (modelled on Apache Qpid's issue QPID-4616).
 
 A gate works like a readers-writer lock. Messages pass as readers and binding changes as writers. The broker runs one
-operation at a time, so they never overlap, and passing an open gate costs one attribute check. Only a freeze spans
-several steps. While it holds the gate, readers, writers and other freezes wait in one FIFO queue, which prevents
-starvation.
+operation at a time, so readers and writers never overlap, and passing an open gate costs one attribute check. Only a
+freeze keeps the gate for several broker steps. While it does, readers, writers and other freezes wait in one FIFO
+queue, which prevents starvation.
 
 When the freeze ends (the *thaw*), the gate *drains*: it resumes the waiters in order, up to the next freeze. New
 arrivals join the end of the queue, which preserves message order.
@@ -62,27 +62,27 @@ class Waiter:
         self.gate: Gate | None = None
         """The gate at which the operation is waiting."""
         self.passed: tuple[Gate, ...] = ()
-        """The gates that have already admitted the operation."""
+        """The gates at which the operation has already waited its turn. It passes them again unless they are frozen."""
 
     def resume(self) -> None:
         """Run the operation."""
         raise NotImplementedError
 
     def stop(self) -> None:
-        """Handle a broker shutdown; the operation will not be resumed."""
+        """Give up because the broker is shutting down. The operation will not be resumed."""
 
     def leave_queue(self) -> None:
-        """Stop waiting. The queue entry remains and is skipped later."""
+        """Stop waiting. The waiter stays in ``Gate.waiters``, where `Gate.drain` skips it."""
         if self.gate is not None:
             self.gate.waiting -= 1
             self.gate = None
 
 
 class Holder(Protocol):
-    """The hold on a frozen gate."""
+    """A freeze's hold on one exchange, which keeps that exchange's gate closed."""
 
     def on_target_deleted(self, target: str) -> None:
-        """Remove a deleted target's bindings when the hold ends."""
+        """Arrange for the bindings of a deleted queue or exchange (``kind:name``) to be removed when the hold ends."""
 
 
 class Gate:
@@ -94,11 +94,11 @@ class Gate:
         self.name = name
         self.state = OPEN
         self.closed = False
-        """Whether arrivals must wait. This is the only field read per message."""
+        """Whether new operations must wait, because the gate is held or draining. Routing reads only this field."""
         self.hold: Holder | None = None
         self.waiters: deque[Waiter] = deque()
         self.waiting = 0
-        """The number of waiters, excluding those that have left."""
+        """The number of operations still waiting. ``waiters`` may also contain some that have stopped waiting."""
 
     def __repr__(self) -> str:
         return f"<Gate {self.name!r} {STATES[self.state]} waiting={self.waiting}>"
@@ -126,7 +126,7 @@ class Gate:
         self.hold = None
 
     def drain(self, limit: int) -> int:
-        """Resume at most ``limit`` waiters, stopping at the next freeze, and return their number."""
+        """Resume at most ``limit`` waiters and return how many were resumed. Stop early if a freeze takes the gate."""
         resumed = 0
         waiters = self.waiters
         while self.state == DRAINING and resumed < limit:
@@ -143,8 +143,9 @@ class Gate:
 
     def _admit(self, waiter: Waiter) -> None:
         self._advance(_RESUME_EVENTS[waiter.kind])
-        # Open every draining gate that has admitted this waiter. Otherwise it would queue again at this gate or an
-        # earlier one on its route, and two long queues could pass waiters back and forth forever.
+        # A resumed message is routed again from the start. While the waiter runs, open every draining gate at which
+        # it has already waited. Otherwise it would queue there again, and two gates with long queues could pass
+        # waiters back and forth forever.
         if self not in waiter.passed:
             waiter.passed = (*waiter.passed, self)
         passed = waiter.passed

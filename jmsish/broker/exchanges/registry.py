@@ -1,4 +1,8 @@
-"""The registry that declares, finds and deletes a broker's exchanges."""
+"""The registry that declares, finds and deletes a broker's exchanges.
+
+A binding's *target* is the queue or exchange that it routes to. A *target id* identifies it as ``kind:name``. An
+*alternate* is the exchange that receives another exchange's unroutable messages.
+"""
 
 from __future__ import annotations
 
@@ -31,10 +35,14 @@ class ExchangeRegistry:
         self._by_target: dict[str, dict[Exchange, None]] = {}
         """For each target id, the exchanges that have a binding to it."""
         self.frozen: dict[Exchange, None] = {}
-        """Frozen exchanges, whose staged bindings are not in the index yet."""
+        """The frozen exchanges. They may have uncommitted bindings, which ``_by_target`` does not list yet."""
         self.queues: Mapping[str, Queue] = {} if queues is None else queues
         self.on_change: Callable[[Exchange, Iterable[str] | None], None] = lambda exchange, targets: None
-        """Called with the targets whose bindings have changed (also on deletion), or None for new settings."""
+        """Notifies the store that an exchange has changed.
+
+        The second argument is None if the exchange was created or its settings were changed. Otherwise it holds the ids
+        of the targets whose bindings changed: all of them if the exchange was deleted.
+        """
         self.nameless = NamelessExchange(NAMELESS, DIRECT, _DURABLE, self)
         for name, type in PREDECLARED.items():
             self.create(name, type, _DURABLE)
@@ -136,7 +144,7 @@ class ExchangeRegistry:
             exchange.unbind_all(target_id(target))
 
     def reindex(self, exchange: Exchange, targets: Iterable[str]) -> None:
-        """Update the index for targets whose bindings in the exchange have changed."""
+        """Call ``on_change`` and update ``_by_target`` after the exchange's bindings to these targets have changed."""
         self.on_change(exchange, targets)
         for target in targets:
             if exchange.table.for_target(target):

@@ -1,10 +1,13 @@
 """Immutable binding tables, one class per exchange type.
 
-A change creates a new table from persistent data structures, so it copies only one path even with 100,000 bindings.
-Each table caches its own matches, so the cache never needs invalidating.
+A change creates a new table that shares most of its tree structure with the old one. Only the path to the changed entry
+is copied, so a change is cheap even with 100,000 bindings. Each table caches its own matches, so the cache never needs
+invalidating.
 
-A cached `Match` counts its messages as *hits*, which are later *flushed* to the counters of its bindings. A *target id*
-identifies a bound queue or exchange as ``kind:name``.
+Each binding counts the messages that it matches. To keep routing fast, a message only adds one *hit* to the cached
+`Match`. The hits are later *flushed*, that is, added to the counter of each binding in that match.
+
+A binding's *target* is the queue or exchange that it routes to. A *target id* identifies it as ``kind:name``.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from jmsish.broker.exchanges.bindings import ActiveBinding, Match
 MAX_CACHED_MATCHES: Final = 4096
 MAX_CACHED_KEY_LENGTH: Final = 256
 FLUSH_BATCH: Final = 2000
-"""How many binding counters are updated at once when a table is replaced (about 0.1 ms). The rest follow later."""
+"""Roughly how many binding counters `BindingTable.retire` updates (about 0.1 ms). The others are updated later."""
 
 _Bindings = tuple[ActiveBinding, ...]
 _T = TypeVar("_T", bound="BindingTable")
@@ -37,12 +40,14 @@ class BindingTable:
         self._targets: PersistentMap[PersistentMap[ActiveBinding]] = PersistentMap()
         self.size = 0
         self.cache: dict[Any, Match] = {}
-        """Recent matches, by routing key for direct and topic tables."""
+        """Recent matches: by routing key (direct, topic), by property values (headers), or under None (fanout)."""
         self._flush_on_evict: list[Match] = []
-        """Cached matches whose hits must be flushed on eviction."""
+        """The cached matches whose hits must be flushed when the cache is cleared: those with several bindings."""
         self._unflushed: list[Match] = [] if unflushed is None else unflushed
-        """Evicted matches with unflushed hits, shared with successor tables. Each new match flushes two, which
-        bounds both the list and the work per step.
+        """Matches that are not in the cache but may still have hits to flush.
+
+        The tables derived from this one share the list. Each call of `_cache_match` flushes two entries, which keeps
+        the list short without a long pause.
         """
 
     def find(self, target: str, key: str) -> ActiveBinding | None:
@@ -65,7 +70,7 @@ class BindingTable:
                 yield binding
 
     def bind(self: _T, active: ActiveBinding) -> _T:
-        """Return a table with the binding added. It must not be present yet."""
+        """Return a new table with the binding added. The binding must not be in this table yet."""
         table = type(self)(self._unflushed)
         binding = active.binding
         keys: PersistentMap[ActiveBinding] = self._targets.get(active.target) or PersistentMap()
@@ -75,7 +80,7 @@ class BindingTable:
         return table
 
     def unbind(self: _T, binding: ActiveBinding) -> _T:
-        """Return a table without the binding. It must be present."""
+        """Return a new table without the binding. The binding must be in this table."""
         table = type(self)(self._unflushed)
         keys = self._targets.get(binding.target)
         assert keys is not None
@@ -95,11 +100,14 @@ class BindingTable:
         return table
 
     def _index_into(self: _T, table: _T, binding: ActiveBinding, add: bool) -> None:
-        """Give ``table`` this table's index with one binding added or removed."""
+        """Set the index of the new ``table`` to this table's index with one binding added or removed."""
         raise NotImplementedError
 
     def _index_without(self: _T, table: _T, bindings: list[ActiveBinding]) -> None:
-        """Give ``table`` this table's index without the bindings, copying shared paths only once."""
+        """Set the index of the new ``table`` to this table's index without the bindings.
+
+        This copies less of the index than removing them one at a time would.
+        """
         raise NotImplementedError
 
     def match(self, key: str, payload: bytes) -> Match:
@@ -124,7 +132,10 @@ class BindingTable:
         return match
 
     def retire(self) -> None:
-        """Clear the cache, flushing one batch of hits now and deferring the rest."""
+        """Clear the cache, because it is full or the table has been replaced.
+
+        Hits are flushed for about ``FLUSH_BATCH`` bindings now. The remaining matches wait in ``_unflushed``.
+        """
         budget = FLUSH_BATCH
         for match in self._flush_on_evict:
             if budget > 0:
@@ -163,7 +174,11 @@ class DirectTable(BindingTable):
         table._keys = _remove_from_index(self._keys, ((binding.binding.key, binding) for binding in bindings))
 
     def match(self, key: str, payload: bytes) -> Match:
-        """Look up the key. The lookup is cheap, so a full cache is cleared only for a key with several bindings."""
+        """Return the bindings with exactly this key.
+
+        An uncached lookup is cheap here, so a full cache is not cleared to make room for a key that has at most one
+        binding.
+        """
         match = self.cache.get(key)
         if match is None:
             bindings = self._keys.get(key) or ()
@@ -199,7 +214,7 @@ class TopicTable(BindingTable):
 
 
 class FanoutTable(BindingTable):
-    """Matches every message. Keys only distinguish the bindings of one queue."""
+    """Matches every message. A binding's key is ignored in routing; it only tells a target's bindings apart."""
 
     __slots__ = ()
 
@@ -215,10 +230,11 @@ class FanoutTable(BindingTable):
 
 
 class HeadersTable(BindingTable):
-    """Matches application properties. Keys only distinguish the bindings of one queue.
+    """Matches application properties. A binding's key is ignored in routing; it only tells a target's bindings apart.
 
-    An ``x-match: all`` binding is indexed by its shape (the property names it tests), then by values. An ``x-match:
-    any`` binding is indexed under each name and value. Matching cost grows with the number of shapes.
+    An ``x-match: all`` binding is indexed by its *shape* (the property names that it tests), then by the values that it
+    expects. An ``x-match: any`` binding is indexed under each of its (name, value) pairs. The cost of matching a
+    message grows with the number of distinct shapes.
     """
 
     __slots__ = ("_any_index", "_all_index", "_names", "_read")
@@ -230,7 +246,10 @@ class HeadersTable(BindingTable):
         self._names: PersistentMap[int] = PersistentMap()
         """The number of bindings that test each property."""
         self._read: PropertyReader | None = None
-        """Built for the first message, so that adding many bindings does not rebuild it each time."""
+        """Extracts the tested properties from an encoded message.
+
+        It is built when the first message is matched, so that adding many bindings does not rebuild it each time.
+        """
 
     def _index_into(self, table: HeadersTable, binding: ActiveBinding, add: bool) -> None:
         criteria = binding.options.criteria
@@ -315,7 +334,7 @@ class HeadersTable(BindingTable):
 def _update_index(
     index: PersistentMap[_Bindings], name: Any, binding: ActiveBinding, add: bool
 ) -> PersistentMap[_Bindings]:
-    """Return the index with one binding added or removed under a name."""
+    """Return a new index with one binding added to, or removed from, the entry for ``name``."""
     bindings = index.get(name) or ()
     if add:
         return index.put(name, (*bindings, binding))

@@ -1,7 +1,8 @@
 """Routing through exchange-to-exchange bindings and alternates, with sequence numbers and initial values.
 
 An *alternate* is the exchange that receives another exchange's unroutable messages. An *initial value* is an exchange's
-last message, kept for delivery to new bindings.
+last message, kept for delivery to new bindings. A *sequencing* exchange is one with ``settings.sequence`` on, which
+numbers its messages in the ``qpid.msg_sequence`` annotation.
 """
 
 from __future__ import annotations
@@ -26,8 +27,9 @@ SEQUENCE: Final = "qpid.msg_sequence"
 class SequencedTargets(TargetQueues):
     """Target queues for a message that gets a sequence number or is kept as an initial value.
 
-    Both happen on enqueue (at commit, in a transaction), so numbers follow queue order. Each queue gets the number
-    from the last sequencing exchange on its route.
+    The message is numbered and kept when it is enqueued (at commit, in a transaction), not when it is routed, so
+    numbers follow queue order. Each queue's copy carries the number from the last sequencing exchange on the way to
+    that queue.
     """
 
     __slots__ = ("_retainers", "_numbered")
@@ -38,7 +40,7 @@ class SequencedTargets(TargetQueues):
         super().__init__(tuple(queues))
         self._numbered = queues
         self._retainers = retainers
-        """(exchange, key, sequencing exchange) for each exchange that keeps an initial value."""
+        """(exchange, routing key, last sequencing exchange) for each exchange that keeps an initial value."""
 
     def append(self, payload: bytes, priority: int) -> None:
         self.add(Arrival(payload, priority))
@@ -78,10 +80,11 @@ class _Hop:
 
 
 class Traversal:
-    """Follows one message through linked exchanges, visiting each once so that cycles end.
+    """Follows one message through exchange-to-exchange bindings, visiting each exchange once so that cycles end.
 
-    An exchange that reaches no queue passes the message to its alternate. Counters are updated only at the end,
-    because a closed gate anywhere on the route aborts the traversal with GateClosed.
+    An exchange that reaches no queue passes the message to its alternate. The message counters of exchanges and
+    bindings are updated only in `end`, because a frozen exchange anywhere on the route aborts the traversal with
+    GateClosed, and the message is then routed again later.
     """
 
     def __init__(self, key: str, payload: bytes, count: int, origin: object) -> None:
@@ -135,7 +138,7 @@ class Traversal:
         return hop
 
     def end(self) -> TargetQueues:
-        """Update the counters and return the target queues."""
+        """Count the message at the exchanges and bindings that it passed, and return its target queues."""
         self._count()
         if self._retainers or any(exchange is not None for exchange in self._queues.values()):
             return SequencedTargets(self._queues, self._retainers)

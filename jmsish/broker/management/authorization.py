@@ -1,8 +1,9 @@
 """Checks address permissions for management requests that reroute messages.
 
-Bindings, redirects, alternates and dead-letter addresses move messages without a link. Both ends are therefore
-checked here, or they would bypass the access control lists. Administrators (``may_manage = true``) are exempt, since
-they can change those lists.
+Bindings, queue redirects, alternate exchanges and dead-letter addresses move messages without a link, so the checks
+made at attach never see them. Without the checks here, a user could use them to get around the ``sources`` and
+``targets`` lists of the user's group. Administrators (``may_manage = true``) are exempt, since they can change those
+lists.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ def check_targets(connection: ManagedConnection | None, addresses: Iterable[str]
 
 
 def check_binding(connection: ManagedConnection | None, exchange: Exchange, key: str, target: str) -> None:
-    """Require permission to receive with the key and to send to the target."""
+    """Require permission to receive from the exchange with this binding key, and to send to the bound ``target``."""
     if connection is None or connection.permissions.may_administer:
         return
     if not may_receive_key(connection, exchange, key):
@@ -37,7 +38,7 @@ def check_binding(connection: ManagedConnection | None, exchange: Exchange, key:
 
 
 def check_redirect(connection: ManagedConnection | None, *queues: str) -> None:
-    """Require permission to send to and receive from both queues of a redirect."""
+    """Require permission to send to and receive from both queues of a redirect, which swaps their incoming messages."""
     if connection is None or connection.permissions.may_administer:
         return
     for queue in queues:

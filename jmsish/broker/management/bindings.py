@@ -1,7 +1,11 @@
 """Management operations that change bindings, either atomically or staged in a lease.
 
-A *lease* is a freeze that a connection holds through the management node (see `leases`). A change to an exchange frozen
-by another owner gets its response after the thaw, without blocking other requests.
+A *lease* is a freeze that a connection holds through the management node (see `leases`). A request with a ``lease``
+argument only *stages* its changes, which take effect when the THAW operation ends the lease. Other requests commit at
+once. If someone else has frozen the exchange, the change and its response wait until that freeze ends, without blocking
+other requests.
+
+A binding's *target* is the queue or exchange that it routes to.
 """
 
 from __future__ import annotations
@@ -57,12 +61,12 @@ class RequestedBinding(NamedTuple):
     key: str = ""
     arguments: Mapping[str, Any] | None = None
     kind: str | None = None
-    """The type of the target. With None, the name is looked up as a queue first, then as an exchange."""
+    """Whether the target is a queue or an exchange. With None, a queue of that name is preferred."""
     replace: bool = False
 
 
 def _parse_item(value: Any, where: str) -> RequestedBinding:
-    """Parse a map or a ``[queue, key, arguments]`` list."""
+    """Parse one binding, given as a map or as a ``[queue, key, arguments]`` list."""
     if isinstance(value, (list, tuple)) and 1 <= len(value) <= 3:
         value = dict(zip(("queue", "key", "arguments"), value, strict=False))
     if not isinstance(value, Mapping):
@@ -182,7 +186,11 @@ def _find_staged(changes: ChangeSet, item: RequestedBinding) -> ActiveBinding | 
 
 
 def _apply(context: RequestContext, exchange: Exchange, stage: Callable[[ChangeSet], Response]) -> ResponseOrFuture:
-    """Stage changes in the request's lease or, without one, commit them once the exchange is not frozen."""
+    """Call ``stage`` to add the request's changes to a change set, and return its response.
+
+    If the request names a lease, the changes stay staged in that lease. Otherwise ``stage`` runs once the exchange is
+    not frozen, and its changes are committed.
+    """
     lease = context.text("lease")
     if lease is not None:
         with staged_changes(context, lease, (exchange.name,)) as (changes,):
@@ -203,7 +211,7 @@ def _apply(context: RequestContext, exchange: Exchange, stage: Callable[[ChangeS
 
 
 def bind(context: RequestContext) -> ResponseOrFuture:
-    """Handle BIND. The status is 201, or 200 if the binding already exists."""
+    """Handle BIND. The status is 201, or 200 if the binding already exists, or 202 if it is staged in a lease."""
     context.check_arguments(*_KEYS, *_FREEZE_ARGUMENTS)
     return _bind(context, _EXCHANGES.find(context.broker, context.name), _read_item(context.argument, "the binding"))
 
@@ -261,7 +269,7 @@ def _unbind(context: RequestContext, exchange: Exchange, item: RequestedBinding)
 
 
 def _resolve_binding(context: RequestContext) -> tuple[Exchange, RequestedBinding]:
-    """Resolve the binding that a request specifies by attributes or by identity."""
+    """Return the exchange and binding that a request specifies by attributes or by the name ``exchange/queue/key``."""
     context.check_arguments(*_KEYS, *_FREEZE_ARGUMENTS, *_BINDINGS.attributes)
     broker, name = context.broker, context.optional_name
     if context.argument("exchange") is not None:
@@ -314,7 +322,10 @@ def rebind(context: RequestContext) -> ResponseOrFuture:
 
 
 def stage_thaw_changes(changes: Sequence[ChangeSet], context: RequestContext) -> None:
-    """Stage the changes in a THAW request. If several exchanges are frozen, each item must name one."""
+    """Stage the ``add`` and ``remove`` items of a THAW request.
+
+    If the lease covers several exchanges, each item must name its exchange.
+    """
     context.check_arguments("add", "remove", "lease")
     by_exchange = {staged.exchange.name: staged for staged in changes}
     add, remove = _parse_changes(context)

@@ -1,4 +1,7 @@
-"""The management entity types for queues, topics, subscriptions, connections and the broker."""
+"""The management entity types for queues, topics, subscriptions, connections and the broker.
+
+An *entity type* implements the management operations for one value of a request's ``type`` property.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ if TYPE_CHECKING:
     from jmsish.broker.nodes.subscriptions import Subscription
 
 
-# Newer attributes go last, so that the columns of an unrestricted QUERY keep their positions.
+# Newer attributes go last, so that a QUERY without attributeNames keeps its columns in the same positions.
 _FIELDS: Final = tuple(asdict(DEFAULT_SETTINGS))
 _COUNTERS: Final = (
     "depth", "available", "acquired", "octets", "consumer_count", "enqueued", "dequeued", "redelivered",
@@ -35,7 +38,10 @@ _BROKER_J_SETTINGS: Final[dict[str, tuple[str, dict[Any, Any]]]] = {
     "messageGroupType": ("sticky_groups", {"STANDARD": True, "SHARED_GROUPS": False, "NONE": True}),
     "overflowPolicy": ("overflow", {"REJECT": "reject", "RING": "drop-head", "PRODUCER_FLOW_CONTROL": "block"}),
 }
-"""Maps Qpid Broker-J's setting names and values to ours. Its -1 (no limit) becomes 0."""
+"""Maps each Qpid Broker-J setting to our name for it and a translation of its values.
+
+For all of them, Broker-J's -1 (no limit) becomes 0.
+"""
 
 
 class QueueEntity(EntityType["ManagedBroker"]):
@@ -91,7 +97,7 @@ class QueueEntity(EntityType["ManagedBroker"]):
 
 
 def _queue_settings(attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert request attributes to queue settings. Null selects the default."""
+    """Convert request attributes to queue settings. A null value resets a setting to its default."""
     settings: dict[str, Any] = {}
     for key, value in attributes.items():
         if key in _BROKER_J_SETTINGS:
@@ -159,7 +165,7 @@ class TopicEntity(EntityType["ManagedBroker"]):
 
 
 class SubscriptionEntity(EntityType["ManagedBroker"]):
-    """Topic subscriptions. Their names are not unique, so they are identified by queue name."""
+    """Topic subscriptions. Their names are not unique, so a request identifies one by the name of its queue."""
 
     name = "subscription"
     operations = ("READ", "DELETE")

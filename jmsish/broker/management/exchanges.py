@@ -1,6 +1,8 @@
 """The management entity types for exchanges and bindings.
 
 Operations that change bindings may have to wait for a freeze, and are in :mod:`.bindings`.
+
+An *entity type* implements the management operations for one value of a request's ``type`` property.
 """
 
 from __future__ import annotations
@@ -28,10 +30,10 @@ if TYPE_CHECKING:
     from jmsish.broker.management.interfaces import ManagedBroker
 
 EXCHANGE_PREFIX: Final = "exchange://"
-"""Marks a binding target as an exchange rather than a queue."""
+"""Put before a name in a request or binding identity to show that the binding routes to an exchange, not a queue."""
 
 _MAX_SLASHES: Final = 32
-"""Limit on the slashes tried when splitting a binding identity into queue and key."""
+"""How many slashes of a binding identity (``exchange/queue/key``) are tried as the boundary between queue and key."""
 _TYPE: Final = "exchange_type"
 _CHANGEABLE: Final = ("alternate", "unroutable")
 _COUNTERS: Final = ("received", "routed", "dropped", "rejected", "released")
@@ -150,7 +152,7 @@ def _setting_type(setting: str) -> type:
 
 
 def _from_broker_j(key: str, value: Any) -> dict[str, Any]:
-    """Translate a Qpid Broker-J exchange setting."""
+    """Translate a Qpid Broker-J exchange attribute to this broker's settings. The result is empty if it is ignored."""
     if key == "lifetimePolicy":
         return {"auto_delete": _LIFETIMES[value]} if isinstance(value, str) and value in _LIFETIMES else {}
     if key == "unroutableMessageBehaviour":
@@ -183,7 +185,7 @@ class BindingEntity(EntityType["ManagedBroker"]):
         return {**attributes, "durable": exchange.is_durable(active), "matched": active.matched}
 
     def describe_binding(self, binding: Binding) -> dict[str, Any]:
-        """Return the attributes that staged and committed bindings have in common."""
+        """Return the attributes that a binding has even before it is committed: all but ``durable`` and ``matched``."""
         identity = binding_identity(binding)
         return {
             **self.identify(identity),
@@ -210,13 +212,13 @@ class BindingEntity(EntityType["ManagedBroker"]):
 
 
 def binding_identity(binding: Binding) -> str:
-    """Return a binding's management identity."""
+    """Return the name by which management requests refer to a binding: ``exchange/queue/key`` or ``exchange/queue``."""
     target = f"{EXCHANGE_PREFIX}{binding.queue}" if binding.kind == EXCHANGE else binding.queue
     return f"{binding.exchange}/{target}" + (f"/{binding.key}" if binding.key else "")
 
 
 def split_binding_identity(broker: ManagedBroker, name: str) -> tuple[Exchange, list[tuple[str, str]]]:
-    """Return the exchange of a binding identity and every possible (target id, key) pair.
+    """Split ``exchange/queue/key`` into the exchange and every possible pair of target (``kind:name``) and key.
 
     Queue names and keys may contain slashes, so the split can be ambiguous.
     """

@@ -1,6 +1,7 @@
 """Leases: freezes that a connection holds through the management node.
 
-FREEZE responds once the exchanges are held. THAW commits the staged changes. They are discarded on CANCEL, when the
+The FREEZE operation responds with a lease id once the exchanges are frozen. Binding changes that carry this id are
+*staged*: they take effect only when THAW commits them and ends the lease. They are discarded on CANCEL, when the
 connection closes, or after ``max_hold`` seconds.
 """
 
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
     from jmsish.broker.management.interfaces import ManagedConnection
 
 MAX_ENDED_LEASES: Final = 100
-"""Ended leases remembered per connection, so that a late request learns why its lease ended."""
+"""How many ended leases a connection remembers, so that a late request learns why its lease ended."""
 
 
 class Lease(NamedTuple):
@@ -48,7 +49,7 @@ class Leases:
         self._leases: dict[str, Lease] = {}
 
     def add(self, lease: Lease) -> None:
-        """Register a requested lease and prune old ones."""
+        """Register a requested lease, and forget all but the latest ``MAX_ENDED_LEASES`` leases that have ended."""
         ended = [other.id for other in self._leases.values() if other.freeze.state == ENDED]
         for id in ended[:-MAX_ENDED_LEASES]:
             del self._leases[id]
@@ -59,7 +60,7 @@ class Leases:
         self._leases.pop(id, None)
 
     def find_overlapping(self, names: Sequence[str]) -> Lease | None:
-        """Return a waiting or holding lease on any of these exchanges, or None."""
+        """Return a lease on any of these exchanges that is held or still waiting to be granted, or None."""
         for lease in self._leases.values():
             if lease.freeze.state != ENDED and not set(names).isdisjoint(lease.freeze.names):
                 return lease
@@ -133,7 +134,10 @@ def _require_lease(context: RequestContext, id: str | None) -> Lease:
 
 @contextmanager
 def staged_changes(context: RequestContext, id: str | None, names: Sequence[str] = ()) -> Iterator[list[ChangeSet]]:
-    """Yield a lease's change sets for the named exchanges (default: all), rolling back on error."""
+    """Yield the lease's `ChangeSet` for each named exchange (default: all of its exchanges).
+
+    If the block raises, undo the changes made in it. Those staged earlier are kept.
+    """
     freeze = _require_lease(context, id).freeze
     # freeze.holds omits exchanges that have been deleted.
     holds = [freeze.hold_of(name) for name in names] if names else list(freeze.holds)
@@ -154,7 +158,7 @@ def cancel(context: RequestContext) -> Response:
 
 
 def thaw(context: RequestContext, stage: Callable[[Sequence[ChangeSet], RequestContext], Any]) -> Response:
-    """Handle THAW by committing the staged changes together with those in the request.
+    """Handle THAW by committing the staged changes together with those in the request, which ``stage`` adds.
 
     An invalid request leaves the lease held and unchanged.
     """

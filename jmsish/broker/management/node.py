@@ -1,7 +1,8 @@
 """The ``$management`` node: receives requests from links and routes the responses.
 
-A response goes to the connection's link from ``$management`` whose target address equals ``reply-to``, or else to
-the queue of that name. Requests are not queued: they run on arrival, or on commit in a transaction.
+A client receives responses on a *reply link*, a link whose source is ``$management``. A response goes to the
+requesting connection's reply link whose target address equals the request's ``reply-to``, or else to the queue of that
+name. Requests are not queued: they run on arrival, or on commit in a transaction.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ class ManagementNode:
         check_management(connection, receives=receives)
 
     def create_sink(self, connection: ManagedConnection) -> RequestSink:
-        """Return the sink for a connection's requests."""
+        """Return the object that takes the place of a queue for a link on which the connection sends requests."""
         return RequestSink(self, connection)
 
     def add_reply_link(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
-        """Register a reply link's private queue under the link's target address."""
+        """Register the private queue that feeds a reply link, so that ``reply-to`` can name the link's target."""
         connection.reply_queues = {
             name: replies for name, replies in connection.reply_queues.items() if not replies.deleted
         }

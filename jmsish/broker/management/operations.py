@@ -1,4 +1,4 @@
-"""Decodes, authorises and dispatches management requests (AMQP Management 1.0, WD 11).
+"""Decodes, authorises and dispatches management requests (AMQP Management 1.0, Working Draft 11).
 
 A request has the application properties ``operation``, ``type`` and, for a single entity, ``name`` or ``identity``.
 Its body is a map of attributes. The response has ``statusCode`` and ``statusDescription``, and echoes the request's
@@ -94,11 +94,12 @@ EntityTypes = Sequence[EntityType[Any]]
 
 
 MAX_COLUMNS: Final = 256
-"""Limit on the attributes in a QUERY; about twice the number that exist."""
+"""The most attribute names that one QUERY may request. This is about twice as many as all entity types have."""
 MAX_REQUEST_SIZE: Final = 1 << 20
 """Largest request, in bytes.
 
-A request blocks the broker, and a REBIND of this size (10,000 bindings) takes almost a second.
+The broker does nothing else while it handles a request, and a REBIND of this size (10,000 bindings) takes almost a
+second.
 """
 
 
@@ -107,14 +108,14 @@ Reply = tuple[str | None, bytes | Future[bytes]]
 
 
 def process_request(broker: ManagedBroker, payload: bytes, connection: ManagedConnection | None = None) -> Reply:
-    """Execute a request to a broker."""
+    """Execute an encoded management request on a broker. Without a ``connection``, permissions are not checked."""
     return _process(payload, BROKER_ENTITY_TYPES, partial(_dispatch, broker, connection))
 
 
 def process_router_request(
     router: PolicyOwner, payload: bytes, connection: Requester, entity_types: EntityTypes
 ) -> Reply:
-    """Execute a request to a router, which has no freezes or large tables and therefore responds at once."""
+    """Execute a request on a router. The response is never a future: a router has no freezes or long query results."""
 
     def dispatch(request: Request) -> Response:
         if request.operation == "QUERY":
@@ -155,7 +156,7 @@ def _completed_response(done: Future[Response]) -> Response:
     if error is None:
         return done.result()
     response = _error_response(error)
-    # The traceback's frames refer to the future's owner. Clear them to avoid a reference cycle.
+    # The future holds the error, whose traceback leads back to the object that holds the future. Break that cycle.
     cause: BaseException | None = error
     while cause is not None:
         cause.__traceback__ = None
@@ -217,7 +218,7 @@ def _dispatch(broker: ManagedBroker, connection: ManagedConnection | None, reque
 
 
 def _authorize(entity_types: EntityTypes, request: Request, connection: Requester | None) -> EntityType[Any]:
-    """Return the request's entity type, if it supports the operation and the connection may use that."""
+    """Return the request's entity type. Fail if it lacks the operation or the connection lacks the permission."""
     entity_type = _find_type(entity_types, request.type)
     if request.operation not in entity_type.operations:
         known = ", ".join(entity_type.operations)
@@ -248,7 +249,10 @@ REQUIRED_PERMISSIONS: Final[dict[str, str]] = {
     **dict.fromkeys(("REDIRECT", "BIND", "UNBIND", "REBIND", "bind", "unbind"), "may_bind"),
     **dict.fromkeys(("FREEZE", "THAW", "CANCEL"), "may_freeze"),
 }  # fmt: skip
-"""The permission required per operation. Read-only operations need only access to the node."""
+"""The `Permissions` flag that each operation requires, unless the entity type names another.
+
+The read-only operations are not listed. They need only the permission to use the management node.
+"""
 _CONFIG_NAMES: Final = {"may_administer": "may_manage = true"}
 
 
@@ -288,7 +292,7 @@ def _execute(node: ManagedBroker | PolicyOwner, context: EntityRequest) -> Respo
 
 
 def _delete(context: RequestContext) -> ResponseOrFuture:
-    """Handle DELETE. Deleting an exchange frozen by another owner waits for the thaw."""
+    """Handle DELETE. If someone else has frozen the exchange to be deleted, wait until that freeze ends."""
     context.check_arguments("timeout")
     broker, delete = context.broker, partial(_execute, context.broker, context)
     exchange = context.entity_type.blocking_exchange(broker, context.name)
@@ -303,7 +307,10 @@ def _purge(context: RequestContext) -> Response:
 
 
 def _redirect(context: RequestContext) -> Response:
-    """Handle REDIRECT by pairing a queue with ``target``, or unpairing it if there is no target."""
+    """Handle REDIRECT: pair a queue with the queue ``target``, so that messages sent to either go to the other.
+
+    A request without ``target`` ends the queue's redirect.
+    """
     context.check_arguments("target")
     target = context.text("target")
     if target:
@@ -342,7 +349,7 @@ _TYPE_HANDLERS: Final[dict[tuple[str, str], Callable[[RequestContext], ResponseO
 
 
 def _create_query(node: object, entity_types: EntityTypes, request: Request) -> Query:
-    """Prepare a QUERY (section 3.2.1) for one entity type or all, paged by ``offset`` and ``count``."""
+    """Prepare a QUERY (AMQP Management 3.2.1) for one entity type or all, paged by ``offset`` and ``count``."""
     requested = _requested_attributes(request.body)
     entity_types = _requested_types(entity_types, request)
     columns = requested or tuple(dict.fromkeys(name for entity_type in entity_types for name in entity_type.attributes))
@@ -376,7 +383,7 @@ def _read_count(request: Request, name: str, default: int) -> int:
 
 
 def _discover(entity_types: EntityTypes, request: Request) -> Response:
-    """Handle GET-TYPES and the other discovery operations (section 3.3)."""
+    """Handle GET-TYPES and the other discovery operations (AMQP Management 3.3)."""
     if request.operation == "GET-MGMT-NODES":
         return Response(OK, "OK", [])
     entity_types = _requested_types(entity_types, request)
@@ -395,7 +402,7 @@ def _discover(entity_types: EntityTypes, request: Request) -> Response:
 
 
 def _encode_response(properties: list[Any], response: Response) -> bytes:
-    """Encode the response to a request with the given properties section."""
+    """Encode a response. ``properties`` is the request's properties section, for the reply address and ids."""
     correlation = properties[CORRELATION_ID]
     if correlation is None:
         correlation = properties[MESSAGE_ID]

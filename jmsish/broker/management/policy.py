@@ -1,7 +1,8 @@
-"""The management entity types for the policy, virtual hosts and groups.
+"""The management entity types for the broker's ``[policy]`` settings, its virtual hosts and their user groups.
 
-Their attributes are the configuration keys plus counters. Changes affect connections opened afterwards. They require
-``may_manage = true``, because a user who can edit groups can obtain any permission.
+Their attributes are the keys of the configuration file, plus counters. Changes affect only connections opened
+afterwards. Making a change requires ``may_manage = true``, because a user who can edit groups can obtain any
+permission.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _ADMIN_OPERATIONS: Final = dict.fromkeys(("CREATE", "UPDATE", "DELETE", "RESET")
 _STRUCTURED: Final = frozenset({
     "aliases", "groups", "users", "remote_hosts", "sources", "targets", "source_pattern", "target_pattern",
 })  # fmt: skip
-"""List and map attributes, which clients limited to flat bodies send as JSON strings."""
+"""The attributes whose values are lists or maps. Clients that cannot nest values in a body send JSON strings."""
 _PATTERNS: Final = ("source_pattern", "target_pattern")
 """List attributes that also accept a single pattern as a plain string."""
 _ATTRIBUTE_TYPES: Final[dict[str, type]] = {
@@ -60,7 +61,7 @@ class PolicyOwner(Protocol):
     denials: Denials
 
     def change_policy(self, settings: Mapping[str, Any]) -> None:
-        """Change keys of ``[policy]``."""
+        """Change the given settings of the configuration's ``[policy]`` section."""
 
 
 class PolicyEntity(EntityType[PolicyOwner]):

@@ -1,8 +1,8 @@
 """Runs QUERY operations in batches, since listing 10,000 queues would block the broker for about 0.1 s.
 
 Queries run one at a time, in arrival order. The set of entities is fixed when a query starts, and each row shows the
-state at the time it is written. The broker stops reading from a connection with a pending query, which bounds the
-backlog.
+state at the time it is written. The broker stops reading from a connection that has a pending query, which limits how
+many queries can pile up.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from jmsish.broker.management.request import EntityType
 
 ROW_COST: Final = 10
-"""The scheduler cost of one row, where moving one message costs 1."""
+"""How much of a broker step's job budget one result row uses. Processing one message uses 1."""
 
 
 class Query:
@@ -46,7 +46,7 @@ class Query:
         return self.done.result()
 
     def run_batch(self, budget: int) -> int:
-        """Write a batch of rows and return its cost. Complete ``done`` after the last row."""
+        """Write about ``budget / ROW_COST`` rows and return the budget used. Complete ``done`` after the last row."""
         before = len(self._rows)
         try:
             if not self._write(budget // ROW_COST + 1):
@@ -62,7 +62,7 @@ class Query:
     def _write(self, count: int) -> int:
         """Write up to ``count`` rows and return the number remaining."""
         if self._page is None:
-            # Only the entities on the requested page are described.
+            # Select the page (the request's offset and count) first, so that no attributes are read for other entities.
             entities = (
                 (entity_type, entity)
                 for entity_type in self._entity_types

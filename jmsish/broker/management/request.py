@@ -37,17 +37,17 @@ class EntityType(Generic[NodeT]):
 
     name: ClassVar[str]
     aliases: ClassVar[tuple[str, ...]] = ()
-    """Other brokers' names for the type. Requests that use them may carry attributes that are ignored."""
+    """Other brokers' names for the type. In a request that uses one, unknown camelCase attributes are ignored."""
     operations: ClassVar[tuple[str, ...]] = ("READ",)
     attributes: ClassVar[tuple[str, ...]]
     settings: ClassVar[Container[str]] = ()
     """The writable attributes, including other brokers' names for them."""
     implied: ClassVar[Mapping[str, Mapping[str, Any]]] = {}
-    """The attribute values implied by each alias."""
+    """The attribute values implied by each alias. For example, ``org.apache.qpid.TopicExchange`` sets the type."""
     permissions: ClassVar[Mapping[str, str]] = {}
-    """The permission required per operation, where it differs from the default."""
+    """The `Permissions` flag that each operation requires, where it differs from `operations.REQUIRED_PERMISSIONS`."""
     named_by_key: ClassVar[bool] = True
-    """Whether the ``key`` application property can identify the entity."""
+    """Whether the ``key`` application property holds the entity's name. False where it can be a binding key."""
     is_singleton: ClassVar[bool] = False
     """Whether there is exactly one entity, so that requests need no name."""
 
@@ -67,7 +67,7 @@ class EntityType(Generic[NodeT]):
         raise ManagementError(NOT_FOUND, f"{self.name} {name!r} not found")
 
     def identify(self, name: str) -> dict[str, Any]:
-        """Return the attributes that all entities have, for one whose name is also its identity."""
+        """Return the ``name``, ``identity`` and ``type`` attributes of an entity whose name is also its identity."""
         return {"name": name, "identity": name, "type": self.name}
 
     def update(self, broker: NodeT, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
@@ -75,7 +75,10 @@ class EntityType(Generic[NodeT]):
         raise NotImplementedError
 
     def routing_targets(self, attributes: Mapping[str, Any]) -> Iterable[str]:
-        """Return the addresses to which these attributes would route messages."""
+        """Return the addresses to which these attributes would route messages, such as a dead-letter queue.
+
+        The user who creates or updates the entity needs permission to send to them.
+        """
         return ()
 
     def delete(self, broker: NodeT, name: str) -> None:
@@ -87,7 +90,7 @@ class EntityType(Generic[NodeT]):
         return None
 
     def purge(self, broker: NodeT, name: str) -> int:
-        """Remove the available messages and return their number."""
+        """Remove a queue's messages, except those that consumers have acquired, and return how many were removed."""
         raise NotImplementedError
 
     def statistics(self, broker: NodeT) -> dict[str, Any]:
@@ -141,7 +144,7 @@ class EntityRequest:
     def name(self) -> str:
         """The entity name, from the application properties or, for some clients, the body.
 
-        Qpid Broker-J clients send it as ``key``, together with ``index``.
+        Qpid Broker-J clients send it in the application property ``key``, and also set one named ``index``.
         """
         name = self.optional_name
         if name is None and self.entity_type.is_singleton:
@@ -196,7 +199,7 @@ class EntityRequest:
         for source in (self.body, properties):
             for name in names:
                 if name == "key" and source is properties and "index" in source:
-                    continue  # Broker-J's way to name the entity
+                    continue  # with "index", Broker-J clients use "key" for the entity's name
                 if source.get(name) is not None:
                     return source[name]
         return None
@@ -231,7 +234,10 @@ class RequestContext(EntityRequest):
 
 
 def parse_json_string(value: Any, label: str) -> Any:
-    """Parse a string as JSON, which is how clients limited to flat bodies send lists and maps."""
+    """Parse a string as JSON, and return any other value unchanged. ``label`` names the value in the error.
+
+    Clients that cannot nest lists and maps in a request body send them as JSON strings.
+    """
     if not isinstance(value, str):
         return value
     try:

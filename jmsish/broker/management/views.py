@@ -100,8 +100,8 @@ class QueueView:
     ) -> Iterator[bytes]:
         """Take a snapshot of the encoded messages in queue order, optionally including acquired ones.
 
-        The iterator can be consumed outside the broker lock. It gets bodies that are only on disk from
-        ``read_bodies``, and skips those that have been consumed since.
+        The iterator can be consumed outside the broker lock. For a message that is only on disk, it calls
+        ``read_bodies`` with the stored body's id, and skips the message if it has left the store since the snapshot.
         """
         now = self._queue.host.now()
         snapshot: list[tuple[bytes | int, int, float]] = []
@@ -270,7 +270,7 @@ class TransactionView:
         connection: The container id of its connection.
         age: Seconds since its first send or acknowledgement; 0 before that.
         posts: The number of messages sent in it.
-        retirements: The number of deliveries given an outcome in it.
+        retirements: The number of received messages acknowledged, or given another outcome, in it.
         rollback_only: Whether it has failed and can no longer commit.
     """
 

@@ -1,5 +1,7 @@
 """Properties and lifetime policies of dynamic nodes (AMQP 3.5.9 to 3.5.13).
 
+A dynamic node is a temporary queue or exchange that the broker creates and names when a link asks for one.
+
 By default a dynamic node is deleted with the link that created it. A queue with another policy gets a
 :class:`Lifetime`, which rechecks the policy when a link or message leaves. The check runs from a timer, so that the
 queue is never deleted in the middle of an operation on it.
@@ -57,7 +59,7 @@ class NodeOptions:
     alternate: str | None = None
     lifetime: int = ON_CLOSE
     properties: Mapping[Any, Any] | None = None
-    """The properties for the broker's attach: those honoured, plus the lifetime policy in effect."""
+    """The ``dynamic-node-properties`` to send back: the requested ones that were honoured, and the lifetime policy."""
 
     @property
     def queue_settings(self) -> QueueSettings:
@@ -113,7 +115,11 @@ def _read_flag(requested: Mapping[Any, Any], name: str, granted: dict[Any, Any])
 
 
 def _read_lifetime(requested: Mapping[Any, Any], durable: bool, granted: dict[Any, Any]) -> int:
-    """Return the lifetime policy: the explicit one, else from ``auto-delete``, else delete-on-close unless durable."""
+    """Return the code of the lifetime policy, and record the policy in ``granted`` unless the node is permanent.
+
+    ``lifetime-policy`` takes precedence. Without it, ``auto-delete`` selects delete-on-no-links if true and permanent
+    if false. With neither, a durable node is permanent and any other is delete-on-close.
+    """
     policy, auto_delete = requested.get(_POLICY), _read_flag(requested, "auto-delete", granted)
     if policy is not None:
         known = isinstance(policy, Described) and isinstance(policy.descriptor, (int, str))
@@ -132,7 +138,7 @@ def _read_lifetime(requested: Mapping[Any, Any], durable: bool, granted: dict[An
 
 
 def _grant_modes(requested: Mapping[Any, Any], topic: bool, granted: dict[Any, Any]) -> None:
-    """Answer a request for distribution modes with those that the node has. The peer cannot choose them."""
+    """If the peer sent ``supported-dist-modes``, answer in ``granted`` with the node's modes, whatever it asked for."""
     modes = requested.get(_MODES)
     if modes is None:
         return
@@ -159,7 +165,7 @@ class Lifetime:
         """The link that created the queue has closed."""
 
     def schedule_check(self) -> None:
-        """Recheck the policy at the next tick."""
+        """Set a timer that is due at once, so that the policy is checked after the current operation on the queue."""
         if not self._check_scheduled and self.policy != PERMANENT:
             self._check_scheduled = True
             self._lifetimes.timers.call_at(self._lifetimes.timers.now(), self)
@@ -179,21 +185,24 @@ class Lifetime:
 
     @property
     def _is_unlinked(self) -> bool:
-        """Whether the policy's condition on links holds.
+        """Whether no link keeps the queue alive any more.
 
-        Delete-on-no-messages considers only the creating link, the others all links. A creating link that detached
-        without closing still counts.
+        Under delete-on-no-messages, only the link that created the queue keeps it alive. Under the other policies, any
+        link does. A creating link that detached without closing still counts.
         """
         if self.policy == NO_MESSAGES or not self.is_orphan:
             return self.is_orphan
         return not (self.queue.consumers or self.queue.producers)
 
     def top_up(self) -> None:
-        """Recheck after a message has left the queue, which calls this method on its blocked producers."""
+        """Recheck the policy after a message has left the queue.
+
+        The queue calls this method on everything in its ``blocked_producers``, to which `on_timer` adds this object.
+        """
         self.schedule_check()
 
     def queue_deleted(self) -> None:
-        """Do nothing: the timer is cancelled when the queue is unregistered."""
+        """Do nothing, because `Lifetimes.forget` cancels the timer. This completes the interface of a producer."""
 
 
 class Lifetimes:
@@ -204,7 +213,7 @@ class Lifetimes:
         self.delete_queue = delete_queue
         self._by_queue: dict[Queue, Lifetime] = {}
         self._exchanges: dict[Exchange, int] = {}
-        """The policy of each such exchange."""
+        """The lifetime policy of each dynamic exchange that can outlive its creating link, until that link ends."""
 
     def register(self, node: Queue | Exchange, policy: int) -> None:
         """Register a new node and its policy."""
@@ -212,7 +221,7 @@ class Lifetimes:
             return
         if isinstance(node, Queue):
             self._by_queue[node] = Lifetime(self, node, policy)
-        elif policy != NO_MESSAGES:  # an exchange never holds messages
+        elif policy != NO_MESSAGES:  # an exchange is always empty, so this policy deletes it with its link
             self._exchanges[node] = policy
 
     def link_ended(self, queue: Queue) -> None:
@@ -234,7 +243,10 @@ class Lifetimes:
         return True
 
     def _orphan_exchange(self, exchange: Exchange) -> bool:
-        """Make the exchange auto-delete unless it is permanent, and return whether it survives its link."""
+        """Apply an exchange's policy when its creating link has ended, and return whether it can outlive that link.
+
+        Under the two no-links policies it becomes an auto-delete exchange, which is deleted as soon as it is unused.
+        """
         policy = self._exchanges.pop(exchange, None)
         if policy in (NO_LINKS, NO_LINKS_OR_MESSAGES) and not exchange.deleted:
             exchange.apply_settings(replace(exchange.settings, auto_delete=True))

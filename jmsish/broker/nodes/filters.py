@@ -3,8 +3,9 @@
 A filter is identified by its descriptor (numeric, registered symbol or legacy symbol), never by its key in the map.
 Unknown filters are ignored and omitted from the broker's attach, which lists "the filter actually in place".
 
-The three legacy binding filters become bindings, and each suits only some exchange types. A plain string suits any
-exchange that routes by key.
+A *binding filter* is one of Apache's ``legacy-amqp-{direct,topic,headers}-binding`` filters, or a plain string without
+a descriptor. If the source is an exchange, the filter becomes a binding of the subscription's queue, provided that the
+exchange type supports it (see ``_SUPPORTED_KINDS``). If the source is a queue, a key or pattern selects by subject.
 """
 
 from __future__ import annotations
@@ -50,7 +51,10 @@ _BINDING_KINDS: Final[Mapping[Any, str]] = {
 PLAIN: Final = "plain"
 """The kind of a filter that is a string without a descriptor."""
 _SUPPORTED_KINDS: Final = {DIRECT: (DIRECT, TOPIC, PLAIN), TOPIC: (TOPIC, PLAIN), HEADERS: (HEADERS,), FANOUT: ()}
-"""Filter kinds by exchange type. A direct exchange takes a topic pattern as a literal key."""
+"""The kinds of binding filter that each exchange type accepts.
+
+A direct exchange treats a topic pattern as a literal key.
+"""
 _QUEUE_KINDS: Final = (DIRECT, TOPIC, PLAIN)
 DEFAULT_KEYS: Final = {DIRECT: "", TOPIC: ANY, HEADERS: "", FANOUT: ""}
 """The binding key, by exchange type, of a subscription that specifies none."""
@@ -94,12 +98,12 @@ class Filters:
     """The selector text, or None to select everything."""
     selects: Callable[[bytes, int], bool] | None = None
     size: int = 0
-    """The combined size of selector and pattern, as a measure of evaluation cost."""
+    """The length of the selector (see `selector_size`) and of any subject filter, as a measure of evaluation cost."""
     no_local: bool = False
     granted: Mapping[Any, Any] = field(default_factory=dict)
     """The accepted filters, with the keys and descriptors that the peer used."""
     binding_filters: tuple[BindingFilter, ...] = ()
-    """Filters that depend on the node. :meth:`for_queue` and :meth:`for_exchange` resolve them."""
+    """Filters whose meaning depends on the source's node. :meth:`for_queue` or :meth:`for_exchange` applies them."""
 
     @classmethod
     def parse(cls, requested: Mapping[Any, Any] | None) -> Filters:
@@ -153,8 +157,9 @@ class Filters:
     def for_exchange(self, type: str, key: str | None) -> tuple[Filters, tuple[SubscriptionBinding, ...]]:
         """Return the filters in effect at an exchange and the resulting bindings.
 
-        The ``key`` from the address and a filter give one binding each. With neither, the default for the exchange
-        type is used and reported to the peer.
+        ``key`` is the second part of an ``exchange/key`` address, or None. It gives one binding, and the first
+        supported binding filter gives another. With neither, the exchange type's default key is bound and, except at a
+        fanout exchange, reported to the peer as a filter. A headers exchange always gets exactly one binding.
         """
         binding_filter = self._first(_SUPPORTED_KINDS[type])
         granted = dict(self.granted)
@@ -212,7 +217,8 @@ def _arguments(name: Any, value: Any) -> Mapping[str, Any]:
     for item in value:
         if not isinstance(item, str):
             raise Rejection(INVALID_FIELD, f"the filter {name!s}: keys must be strings, not {item!r}", _FILTER)
-    # Selectors have their own filter. Here the argument is ignored, like all others that begin with "x-".
+    # Drop the selector argument, because a link sets its selector with a separate filter. Header matching also
+    # skips the other arguments that begin with "x-".
     arguments = {str(key): expected for key, expected in value.items() if key != SELECTOR_ARGUMENT}
     try:
         Criteria.parse(arguments)
@@ -222,7 +228,7 @@ def _arguments(name: Any, value: Any) -> Mapping[str, Any]:
 
 
 def _as_direct_filter(binding_filter: BindingFilter) -> Any:
-    """Convert a topic filter to a direct filter for the same key, keeping the peer's descriptor style."""
+    """Convert a topic filter to a direct filter for the same key. Its descriptor stays numeric or symbolic, as sent."""
     if binding_filter.kind != TOPIC:
         return binding_filter.filter
     by_code = not isinstance(binding_filter.filter.descriptor, str)

@@ -36,13 +36,13 @@ class Topic:
 
     exchange: Exchange
     key: str | None = None
-    """If None, sent messages are routed by subject and a receiver gets all messages."""
+    """The routing key in the address. If None, each message's subject is its key, and receivers get a default one."""
     published: bool = False
-    """The peer explicitly asked for a topic. In JMS, publishing succeeds even without subscribers."""
+    """Whether the terminus has a topic capability. If so, sends succeed by default without subscribers, as in JMS."""
 
     @property
     def unroutable(self) -> str:
-        """The policy for a published message that matches no binding: the exchange's setting, or else discard."""
+        """What to do with a message that matches no binding if ``published``: the exchange's setting, else discard."""
         return self.exchange.settings.unroutable or DISCARD
 
 
@@ -70,8 +70,9 @@ class NodeRegistry:
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         """Resolve an address, auto-creating a queue if allowed, or reject it.
 
-        The order is: a queue of that name, an exchange of that name, ``exchange/key``, a new queue. An address
-        requested as a topic never resolves to a queue; if it names no exchange, it is a key of ``amq.topic``.
+        The address is tried as a queue name, then as an exchange name, then as ``exchange/key``. Failing that, a queue
+        is created. If ``kind`` is topic, the address never resolves to a queue; if it names no exchange, it is used as
+        a routing key of ``amq.topic``. Both fallbacks require ``auto_create``.
         """
         if kind != TOPIC:
             queue = self.queues.get(address)
@@ -149,7 +150,10 @@ class NodeRegistry:
         return node
 
     def create_unlisted(self, owner: object) -> Queue:
-        """Create a private queue that is neither listed nor counted. The caller must delete it."""
+        """Create a private queue that is not in ``queues``, so it has no address and ``max_queues`` ignores it.
+
+        The caller must delete it.
+        """
         return Queue(f"{TEMPORARY}{token_hex(16)}", DEFAULT_SETTINGS, self._host, owner)
 
     def create_reserved(self, name: str) -> Queue:
@@ -171,7 +175,7 @@ class NodeRegistry:
             producer.queue_deleted()
         waiting, queue.blocked_producers = queue.blocked_producers, None
         for producer in waiting or ():
-            producer.top_up()  # a topic producer that this queue was blocking
+            producer.top_up()  # restore the credit of a topic producer that was waiting for room in this queue
         queue.clear()
 
     def delete_exchange(self, exchange: Exchange) -> None:
@@ -185,7 +189,7 @@ class NodeRegistry:
                 self.delete(queue)
 
     def _default_settings(self, name: str) -> QueueSettings:
-        """Return the settings for an auto-created queue. Configured settings still apply after a deletion."""
+        """Return the settings for an auto-created queue. A configured queue that was deleted gets its settings back."""
         return self.config.queues.get(name, DEFAULT_SETTINGS)
 
     def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
@@ -195,7 +199,10 @@ class NodeRegistry:
     # --- dead letters
 
     def dead_letter(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | str | None) -> None:
-        """Move an acquired entry to the dead-letter queue. If it is already in that queue, drop it."""
+        """Move an acquired message to its queue's dead-letter queue.
+
+        Drop the message if the queue has no dead-letter queue or is its own.
+        """
         # Copy before removing, so that an interrupt in between cannot lose a stored message.
         self._move_to(queue, entry, queue.settings.dead_letter, reason, error)
         entry.state = ACQUIRED

@@ -1,10 +1,12 @@
 """Topic subscriptions: queues bound to an exchange, their identity and their lifetime.
 
-A subscription is identified by name and client id, as in the AMQP JMS mapping. The name is the link name, up to the
-first ``|`` if shared. The client id is the container id, or none with the ``global`` capability.
+A subscription is identified by name and client id, as in the AMQP JMS mapping. The name is the link name; for a shared
+subscription, only the part before the first ``|``. The client id is the connection's container id. A shared
+subscription whose source has the ``global`` capability has no client id.
 
-The source's expiry policy sets the lifetime (AMQP 3.5.6): ``never`` makes it durable, and the others tie it to the
-link, session or connection. A closing detach deletes the subscription; a non-closing one does not.
+The source's expiry policy sets the lifetime (AMQP 3.5.6). ``never`` makes the subscription durable. With the other
+policies it *expires* when its link, session or connection ends, and is deleted after the source's timeout. When its
+last consumer detaches with ``closed`` set, a subscription is deleted at once, even if it is durable.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class Subscriber(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionSpec:
-    """Which messages a subscription collects. In JMS, changing this replaces the subscription."""
+    """Defines which messages a subscription collects. In JMS, subscribing with another definition replaces it."""
 
     exchange: Exchange
     bindings: tuple[SubscriptionBinding, ...]
@@ -71,7 +73,10 @@ class SubscriptionSpec:
 
     @property
     def topic(self) -> str:
-        """The shortest address of the topic."""
+        """The shortest address of the topic, normally ``exchange/key``.
+
+        For ``amq.topic`` it is the key alone. If the key is the exchange type's default, it is the exchange name.
+        """
         name, key = self.exchange.name, self.bindings[0].key
         if name == AMQ_TOPIC:
             return key
@@ -105,11 +110,11 @@ class Subscription:
         self.durable = self.shared = False
         self.selects: MessageFilter | None = None
         self.origin: object = None
-        """The owning connection of an unshared, non-durable subscription."""
+        """The subscriber's connection, for the no-local check. None for a shared or durable subscription."""
         self.holder: object = None
         """The session or connection whose end makes the subscription expire."""
         self.source = Source()
-        """The most recently granted source, returned to links that look the subscription up by name."""
+        """The source in the broker's latest attach for this subscription. A link that looks it up by name gets this."""
         self.timeout = 0
         """Seconds for which the subscription is retained after expiring, so that a consumer can return."""
         self.due = 0.0
@@ -122,9 +127,9 @@ class Subscription:
         return self.selects is None or self.selects(payload, count)
 
     def _is_local(self, origin: object) -> bool:
-        """Return whether the subscriber sent the message itself, as JMS defines no-local.
+        """Return whether ``origin``, the sending connection, is the subscriber, as JMS defines it for no-local.
 
-        This compares connections, and for a durable subscription client ids.
+        A non-durable subscription compares the connections themselves. A durable one compares their client ids.
         """
         if origin is self.origin:
             return True
@@ -141,11 +146,14 @@ class Subscription:
         return sum(1 for _ in islice(consumers, count)) == count
 
     def detached(self, closed: bool) -> None:
-        """Handle the end of one of the subscription's links, which has already left the queue."""
+        """Handle the end of one of the subscription's links. It must already be removed from the queue's consumers."""
         self.registry.link_ended(self, closed)
 
     def close_error(self) -> AmqpError | None:
-        """Return the error to report if a closing detach cannot delete the subscription, else None."""
+        """Return the error for a consumer that closes its link while others use this shared durable subscription.
+
+        Such a close cannot delete the subscription. In all other cases, return None.
+        """
         if not (self.shared and self.durable and self._has_consumers(2)):
             return None
         description = f"the subscription {self.name!r} has other consumers and was not deleted: detach without closing"
@@ -173,7 +181,7 @@ class Subscriptions:
         return self._by_queue.get(queue.name)
 
     def shared_size(self) -> int:
-        """Estimate the bytes that are counted more than once in the sizes of the queues.
+        """Estimate by how many bytes the sum of the queues' ``memory_size`` overstates the memory in use.
 
         Subscriptions with the same `SubscriptionSpec` share their message bodies, so only the largest backlog among
         them uses memory.
@@ -198,11 +206,11 @@ class Subscriptions:
     ) -> Subscription:
         """Find or create a link's subscription.
 
-        A subscription that has no consumer and a different `SubscriptionSpec` is replaced, unless ``check_replace``
-        raises.
+        An existing subscription that has no consumer and a different `SubscriptionSpec` is replaced, which discards
+        its messages. ``check_replace`` is called first with its name and old spec, and raises to forbid this.
 
         Raises:
-            GateClosed: A binding is needed and the exchange is frozen. Nothing has changed.
+            GateClosed: The subscription must be created, but the exchange is frozen. Nothing has changed.
         """
         shared = "shared" in source.capabilities
         durable = source.expiry_policy == NEVER
@@ -211,7 +219,7 @@ class Subscriptions:
         queue_name = _queue_name(name, client_id, durable=durable, shared=shared)
         subscription = self._by_queue.get(queue_name)
         if subscription is not None and subscription.is_active and not (durable or shared):
-            # Another connection of the container uses the same link name. The two are unrelated.
+            # Another connection with this container id uses the same link name. Each gets its own subscription.
             queue_name = f"{queue_name}/{self._host.next_number()}"
             subscription = None
         superseded = subscription
@@ -247,7 +255,7 @@ class Subscriptions:
     def _check_can_create(
         self, connection: Subscriber, name: str, durable: bool, superseded: Subscription | None
     ) -> None:
-        """Check permissions and limits. Only a durable subscription counts as creating and binding a queue."""
+        """Check ``max_queues`` and, if the subscription is durable, the ``may_create`` and ``may_bind`` permissions."""
         permissions = connection.permissions
         if durable and not (permissions.may_create and permissions.may_bind):
             missing = "may_bind" if permissions.may_create else "may_create"
@@ -258,7 +266,8 @@ class Subscriptions:
             self._registry.check_queue_limit()
 
     def _bind_lifetime(self, subscription: Subscription, connection: Subscriber, link: Link, source: Source) -> None:
-        """Cancel any pending expiry and tie a non-durable subscription to its new link."""
+        """Cancel any pending deletion of a non-durable subscription, and set its lifetime from the new link's source.
+        """
         self._release(subscription)
         subscription.timeout = source.timeout
         if subscription.due:
@@ -275,7 +284,10 @@ class Subscriptions:
             self._held.setdefault(subscription.holder, {})[subscription] = None
 
     def _can_join(self, existing: Subscription, spec: SubscriptionSpec, shared: bool) -> bool:
-        """Return True if a link can join the subscription and False if it must be replaced. Raise if neither works."""
+        """Return True if a link can join the subscription, or False if the subscription must be replaced.
+
+        Raise Rejection if neither is allowed.
+        """
         if existing.shared != shared:
             # JMS forbids a shared and an unshared subscription with the same name and client id, even if idle.
             kind = "shared" if existing.shared else "not shared"
@@ -341,7 +353,11 @@ class Subscriptions:
     # --- deletion
 
     def link_ended(self, subscription: Subscription, closed: bool) -> None:
-        """After the last link has left, delete the subscription on a close or expire it if it was tied to the link."""
+        """Handle the end of a link. Nothing happens while the subscription has other consumers.
+
+        If the link was ``closed``, delete the subscription. If it only detached, expire the subscription unless it is
+        durable or lasts as long as a session or connection.
+        """
         if subscription.is_active or subscription.queue.deleted:
             return
         if closed:

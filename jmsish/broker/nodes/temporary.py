@@ -15,7 +15,7 @@ _LinkKey = tuple[str, bool]
 
 
 class TemporaryNodes:
-    """The dynamic nodes of one connection and the links that created them."""
+    """The temporary nodes (AMQP's *dynamic* nodes) of one connection, and the links that created them."""
 
     __slots__ = ("_by_link", "_creators", "_registry")
 
@@ -31,7 +31,8 @@ class TemporaryNodes:
         """Create a node for a link.
 
         A link that detached without closing gets its previous node back (AMQP 2.6.3). The node is deleted with the link
-        unless its lifetime policy says otherwise. An exclusive node never outlives ``connection``.
+        unless its lifetime policy says otherwise. An exclusive node, from which only ``connection`` may receive, never
+        outlives that connection.
         """
         key = (link.name, link.is_sender)
         known = self._by_link.get(key)
@@ -75,7 +76,7 @@ class TemporaryNodes:
             self._creators[node] = key
 
     def close(self) -> None:
-        """Delete the nodes that do not outlive the connection."""
+        """Delete the ended connection's nodes, except non-exclusive ones that their lifetime policy keeps."""
         for node in self._creators:
             if not self._registry.lifetimes.orphaned(node) or node.owner is not None:
                 self._delete(node)
