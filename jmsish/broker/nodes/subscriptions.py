@@ -266,8 +266,7 @@ class Subscriptions:
             self._registry.check_queue_limit()
 
     def _bind_lifetime(self, subscription: Subscription, connection: Subscriber, link: Link, source: Source) -> None:
-        """Cancel any pending deletion of a non-durable subscription, and set its lifetime from the new link's source.
-        """
+        """Cancel any pending deletion of a non-durable subscription, and set its lifetime from the link's source."""
         self._release(subscription)
         subscription.timeout = source.timeout
         if subscription.due:
