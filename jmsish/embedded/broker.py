@@ -11,7 +11,7 @@ from dataclasses import fields
 from functools import partial
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from urllib.parse import quote
 from weakref import WeakSet
 
@@ -57,6 +57,14 @@ if TYPE_CHECKING:
 
 
 _T = TypeVar("_T")
+
+
+class _View(Protocol):
+    def _follow_restart(self, driver: BrokerDriver, core: Any, /) -> None:
+        """Switch to the restarted broker or router, which is of the same class as before."""
+
+
+_ViewT = TypeVar("_ViewT", bound=_View)
 _numbers = count(1)
 
 Authenticator = Callable[[str, bytes | None], str | None]
@@ -128,7 +136,7 @@ class EmbeddedBroker:
         self._profile = profile
         self._engine = resolve_engine(engine)
         self._store = None if store is None else os.path.abspath(store)
-        self._views: WeakSet[QueueView | ExchangeView] = WeakSet()
+        self._views: WeakSet[_View] = WeakSet()
         self._listeners: dict[Listener, Callable[[], Listener]] = {}
         """Each listener, with a function that opens it again on the same port."""
         self._running = False
@@ -238,8 +246,8 @@ class EmbeddedBroker:
     def restart(self) -> None:
         """Stop the broker and start it again with the same store, URL and ports.
 
-        All connections are closed, and everything that is neither stored nor configured is lost. Queue and exchange
-        views remain valid; :attr:`listeners` has new objects.
+        All connections are closed, and everything that is neither stored nor configured is lost. Views of queues,
+        exchanges, the policy and the router remain valid; :attr:`listeners` has new objects.
 
         Raises:
             IllegalStateError: The broker is not running.
@@ -253,7 +261,7 @@ class EmbeddedBroker:
             self.stop()
             self._start(listeners)
             for view in list(self._views):
-                view._follow_restart(self._driver, self._broker)
+                view._follow_restart(self._driver, self._core)
 
     def stop(self) -> None:
         """Close all connections and listeners, if running. Queues can still be inspected afterwards."""
@@ -412,7 +420,7 @@ class EmbeddedBroker:
             UnsupportedFeatureError: The broker is not configured as a router.
         """
         if isinstance(self._core, RouterNode):
-            return Router(self._driver, self._core)
+            return self._track(Router(self._driver, self._core))
         raise UnsupportedFeatureError(f"the broker {self._name!r} is not a router: set id and mode in [router]")
 
     def connector(self, url: str, *, role: str = NORMAL, name: str | None = None) -> Connector:
@@ -627,14 +635,15 @@ class EmbeddedBroker:
         return Freeze(self._driver, self._broker.freezes, names, timeout, max_hold)
 
     def _exchange_view(self, view: BrokerExchangeView) -> ExchangeView:
-        public = ExchangeView(self._driver, view, self._broker.freezes)
-        self._views.add(public)
-        return public
+        return self._track(ExchangeView(self._driver, view, self._broker.freezes))
 
     def _queue_view(self, view: BrokerQueueView) -> QueueView:
-        public = QueueView(self._driver, view)
-        self._views.add(public)
-        return public
+        return self._track(QueueView(self._driver, view))
+
+    def _track(self, view: _ViewT) -> _ViewT:
+        """Remember a view, so that ``restart`` can point it at the new broker."""
+        self._views.add(view)
+        return view
 
     def subscriptions(self) -> list[SubscriptionView]:
         """Return a snapshot of each topic subscription."""
@@ -645,7 +654,7 @@ class EmbeddedBroker:
     @property
     def policy(self) -> Policy:
         """The access policy, which can be inspected and changed while the broker runs."""
-        return Policy(self._driver, self._core)
+        return self._track(Policy(self._driver, self._core))
 
     # Transactions.
 

@@ -23,11 +23,14 @@ class Policy:
     connections keep the permissions they were admitted with.
     """
 
-    __slots__ = ("_broker", "_driver")
+    __slots__ = ("__weakref__", "_broker", "_driver")
 
     def __init__(self, driver: BrokerDriver, broker: Broker | RouterNode) -> None:
         self._driver = driver
         self._broker = broker
+
+    def _follow_restart(self, driver: BrokerDriver, broker: Broker | RouterNode) -> None:
+        self._driver, self._broker = driver, broker
 
     @property
     def settings(self) -> dict[str, Any]:

@@ -74,11 +74,14 @@ class Connector:
 class Router:
     """A router's live view of its network; see :attr:`EmbeddedBroker.router`."""
 
-    __slots__ = ("_driver", "_node")
+    __slots__ = ("__weakref__", "_driver", "_node")
 
     def __init__(self, driver: BrokerDriver, node: RouterNode) -> None:
         self._driver = driver
         self._node = node
+
+    def _follow_restart(self, driver: BrokerDriver, node: RouterNode) -> None:
+        self._driver, self._node = driver, node
 
     @property
     def id(self) -> str:

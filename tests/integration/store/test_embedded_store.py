@@ -105,6 +105,23 @@ def test_restart_without_a_store_loses_messages():
         assert orders.depth == 0 and not broker.queues()
 
 
+def test_policy_object_follows_a_restart():
+    with EmbeddedBroker() as broker:
+        policy = broker.policy
+        broker.restart()
+        policy.declare_vhost("sales")
+        assert "sales" in broker.policy.vhosts()
+
+
+def test_router_object_follows_a_restart():
+    with EmbeddedBroker(config={"router": {"id": "a", "mode": "interior"}}) as broker:
+        router = broker.router
+        broker.restart()
+        with jmsish.connect(broker.url) as connection:
+            connection.create_session().create_consumer("orders")
+            assert router.reaches("orders")
+
+
 def test_durable_subscription_collects_across_restarts(directory):
     with EmbeddedBroker(store=directory) as broker:
         for expected in ([], ["before", "after"]):
