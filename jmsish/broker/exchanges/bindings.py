@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
 
 
-MessageFilter = Callable[[bytes, int, object], bool]
+BindingFilter = Callable[[bytes, int, object], bool]
 """A binding's filter, called with the encoded message, its delivery count and the sending connection."""
 
 
@@ -35,7 +35,7 @@ class ActiveBinding:
     __slots__ = ("accepts", "sole_match", "options", "binding", "counted", "exchange", "node", "queue", "target")
 
     def __init__(
-        self, binding: Binding, target: Queue | Exchange, options: BindingOptions, accepts: MessageFilter | None
+        self, binding: Binding, target: Queue | Exchange, options: BindingOptions, accepts: BindingFilter | None
     ) -> None:
         self.binding = binding
         self.target = target_id(target)
@@ -64,7 +64,7 @@ class ActiveBinding:
         self.counted, self.sole_match = self.matched, None
 
 
-def _combine_filters(accepts: MessageFilter | None, selects: Predicate | None) -> MessageFilter | None:
+def _combine_filters(accepts: BindingFilter | None, selects: Predicate | None) -> BindingFilter | None:
     if selects is None:
         return accepts
     if accepts is None:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from jmsish.broker.config.bindings import EXCHANGE, QUEUE, Binding, parse_binding, with_ulongs
-from jmsish.broker.exchanges.bindings import ActiveBinding, MessageFilter, target_id
+from jmsish.broker.exchanges.bindings import ActiveBinding, BindingFilter, target_id
 from jmsish.errors import InvalidDestinationError, InvalidSelectorError
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class ChangeSet:
         self,
         target: Queue | Exchange,
         key: str = "",
-        accepts: MessageFilter | None = None,
+        accepts: BindingFilter | None = None,
         arguments: Mapping[str, Any] | None = None,
         *,
         replace: bool = False,

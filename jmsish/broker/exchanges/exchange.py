@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 from jmsish.broker.common.topic_trie import normalised
 from jmsish.broker.config.bindings import DIRECT, EXCHANGE, HEADERS, TOPIC
 from jmsish.broker.config.settings import ExchangeSettings
-from jmsish.broker.exchanges.bindings import NO_TARGETS, ActiveBinding, MessageFilter, TargetQueues
+from jmsish.broker.exchanges.bindings import NO_TARGETS, ActiveBinding, BindingFilter, TargetQueues
 from jmsish.broker.exchanges.changeset import BindingSpec, ChangeSet
 from jmsish.broker.exchanges.gates import Gate, GateClosed, Waiter
 from jmsish.broker.exchanges.tables import TABLES, BindingTable
@@ -222,7 +222,7 @@ class Exchange:
         self,
         target: Queue | Exchange,
         key: str = "",
-        accepts: MessageFilter | None = None,
+        accepts: BindingFilter | None = None,
         arguments: Mapping[str, Any] | None = None,
         *,
         replace: bool = False,

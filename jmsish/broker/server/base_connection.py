@@ -303,7 +303,7 @@ class BaseConnection:
         if self._close_deadline > now and not self.engine.closed:
             return self._close_deadline
         self._close_deadline = None
-        self.engine._stop_reading()
+        self.engine.stop_reading()
         self._free_ended()
         self.schedule_output()
         return None

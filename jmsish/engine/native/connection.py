@@ -355,9 +355,10 @@ class Engine(Endpoint):
 
     def _shut_down(self) -> None:
         self._stop_writing()
-        self._stop_reading()
+        self.stop_reading()
 
-    def _stop_reading(self) -> None:
+    def stop_reading(self) -> None:
+        """Ignore all further input, for example when the peer never responds to our close."""
         self.input_closed = True
         self._chunks = []
         if self.output_closed:
@@ -824,7 +825,7 @@ class Engine(Endpoint):
         self.advance(REMOTE_CLOSE)
         self.backend.on_close(encoded)
         self.report((CLOSED, error))
-        self._stop_reading()
+        self.stop_reading()
 
     def receive_eof(self) -> None:
         """Handle the end of the input stream."""
