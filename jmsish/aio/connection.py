@@ -124,8 +124,10 @@ class Connection(BaseConnection, Closeable):
             for session in sessions:
                 try:
                     await session.close()
-                except JMSError:
+                except JMSError as error:
                     if self._core.failure is None:
+                        self._driver.call(self._core.abort_close, error)
+                        await self._driver.finish_callbacks()
                         raise
             await self._driver.run(self._core.close())
         except asyncio.CancelledError:  # still release prefetched messages, so they are not marked as redelivered

@@ -590,6 +590,13 @@ class ClientConnection:
             for session in self.sessions:
                 session.sends.wake_finished_waiters()
 
+    def abort_close(self, error: JMSError) -> None:
+        """Fail the pending sends of the remaining sessions, after `error` has ended a close that the caller raises."""
+        self._failure_raised_by_call = True
+        self.fail(
+            wrap_error(ConnectionLostError, f"the connection did not close cleanly: {error}", error, "connection")
+        )
+
     def close(self) -> Procedure[None]:
         """Close every session and then the connection, even if a session fails to close."""
         return close_quietly(self._close(), lambda: self.failure is not None)

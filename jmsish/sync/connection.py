@@ -119,8 +119,10 @@ class Connection(BaseConnection, Closeable):
             for session in sessions:
                 try:
                     session.close()
-                except JMSError:
+                except JMSError as error:
                     if self._core.failure is None:
+                        self._driver.call(self._core.abort_close, error)
+                        self._driver.finish_callbacks(self._core.options.close_timeout)
                         raise
             self._driver.run(self._core.close())
         finally:

@@ -69,6 +69,17 @@ def test_session_close_times_out_during_blocked_send(proxy: MutableProxy) -> Non
     assert isinstance(sending.exception(TIMEOUT), jmsish.ConnectionLostError)
 
 
+def test_close_that_times_out_completes_the_sends_of_every_session(proxy: MutableProxy) -> None:
+    connection = jmsish.connect(proxy.url, close_timeout=SHORT_TIMEOUT)
+    producers = [connection.create_session().create_producer(jmsish.Queue("q")) for _ in range(2)]
+    errors: list[Any] = []
+    proxy.mute()
+    for producer in producers:
+        producer.send("m1", on_completion=lambda _, error: errors.append(error))
+    assert isinstance(result_or_error(connection.close), jmsish.OperationTimeoutError)
+    assert [error.outcome_unknown for error in errors] == [True, True]
+
+
 def test_idle_timeout_fails_waiting_call(proxy: MutableProxy) -> None:
     connection = jmsish.connect(proxy.url)
     consumer = connection.create_session().create_consumer(jmsish.Queue("q"))
