@@ -1,9 +1,13 @@
-"""Marks deadlines that a test clock must not advance. Deadlines are monotonic times in seconds."""
+"""A marker type for deadlines that ignore the virtual clock which tests can set with the ``clock`` option."""
 
 from __future__ import annotations
 
 
 class RealTimeDeadline(float):
-    """A deadline that expires only in real time, so that advancing a test clock does not time out a broker request."""
+    """A deadline, in monotonic seconds, that expires only in real time.
+
+    It is used when waiting for a broker's response: advancing a virtual clock does not make the broker any faster, so
+    it must not cause a timeout.
+    """
 
     __slots__ = ()

@@ -67,7 +67,7 @@ _REMOVED_MODULES = (
 
 
 class Discarded:
-    """Absorbs a cached value that 0.1.0 pickled and that is now recomputed."""
+    """A placeholder for cached objects in pickles from 0.1.0. They are recomputed now, so their contents are unused."""
 
     def __init__(self, *fields: object) -> None:
         pass
@@ -87,14 +87,20 @@ def create(cls: str | type[object]) -> object:
 
 
 def reduce(instance: object, state: dict[str, Any]) -> tuple[Any, ...]:
-    """Return a ``__reduce__`` value. An application's subclass is pickled by its import path, as usual."""
+    """Return a ``__reduce__`` value that names the instance's class by its key in ``_LOCATIONS``.
+
+    A class that is not listed there, such as an application's subclass, is pickled by its import path as usual.
+    """
     cls = type(instance)
     is_listed = cls.__name__ in _LOCATIONS and _find_class(cls.__name__) is cls
     return create, (cls.__name__ if is_listed else cls,), state
 
 
 def allow_added_fields(cls: type[_T]) -> type[_T]:
-    """Let a frozen, slotted dataclass load older pickles. Its state is positional, so new fields must come last."""
+    """Let a frozen, slotted dataclass load pickles written before it gained fields, which then get their defaults.
+
+    The pickled state is a list of values in field order, so new fields must be added last.
+    """
 
     def set_state(self: Any, state: list[Any]) -> None:
         for index, field in enumerate(fields(self)):

@@ -152,7 +152,7 @@ class TemporaryTopic(Topic):
 
 
 def _delete(destination: Destination, owner: Any) -> Any:
-    """Return None for a threaded owner, or an awaitable for an asyncio owner."""
+    """Delete a temporary destination through its owner. Return None, or with ``jmsish.aio`` an awaitable."""
     if owner is None:
         raise IllegalStateError(f"cannot delete {destination}: it belongs to another connection")
     return owner.delete_temporary(destination)
@@ -200,8 +200,10 @@ def parse_destination(text: str) -> Destination:
 
 
 Prefixes = tuple[str, str] | tuple[str, str, tuple[str, ...]]
-"""A broker's address prefixes for queues and topics. If there is a third item (RabbitMQ), names are percent-encoded,
-except that a name starting with one of that item's strings is already a complete address.
+"""The prefixes that turn a name into a broker's address: ``(queue prefix, topic prefix)``.
+
+For RabbitMQ there is a third item, a tuple of strings such as ``"/exchanges/"``. A name that starts with one of them is
+already a complete address. Any other name is percent-encoded before its prefix is added.
 """
 
 

@@ -114,7 +114,7 @@ class MessageFormatError(JMSError):
 
 
 class MessageNotReadableError(JMSError):
-    """A body in write mode was read; call ``reset()`` first."""
+    """A bytes or stream body was read while still in write mode; call ``reset()`` first."""
 
 
 class MessageNotWriteableError(JMSError):
@@ -159,7 +159,7 @@ class SendRejectedError(_OutcomeError):
 
 
 class ConcurrencyError(JMSError):
-    """Two threads or tasks used one session at the same time. It is raised in the second, and names both."""
+    """Two threads or tasks used one session at the same time. The second caller gets this error, which names both."""
 
 
 class ResourceAllocationError(JMSError):
@@ -177,8 +177,8 @@ class TransactionRolledBackError(JMSError):
 class TransactionInDoubtError(JMSError):
     """The response to a commit was lost. The transaction was either fully committed or fully rolled back.
 
-    Checking one message is enough to tell which. After a commit, the last message sent has reached its destination.
-    After a rollback, the last message received is redelivered.
+    Checking one message is enough to tell which. If the transaction was committed, the last message sent has reached
+    its destination. If it was rolled back, the last message received is redelivered.
 
     Attributes:
         transaction_id: The broker's ID for the transaction.
@@ -269,7 +269,8 @@ def error_for(
         description: The peer's description.
         scope: What failed; see :class:`JMSError`.
         info: The peer's additional details.
-        default: The class for other conditions. For a connection, ``JMSError`` means ``ConnectionLostError``.
+        default: The class to use if the condition selects none. If this is left as ``JMSError`` and ``scope`` is
+            ``"connection"``, ``ConnectionLostError`` is used.
 
     Returns:
         The exception, which is not raised.

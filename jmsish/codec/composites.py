@@ -1,6 +1,7 @@
 """Builds and reads composite values: described lists whose fields are identified by position (Part 1, 1.4).
 
-Performatives, termini, delivery states and errors are all composites. The ``name`` arguments appear in errors.
+Performatives, termini, delivery states and errors are all composites. The ``name`` arguments give the name of
+the composite or field for use in a ``DecodeError`` message.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ def composite(code: int, *parts: bytes) -> bytes:
 
 
 def txn_composite(code: int, txn_id: bytes, second: bytes = b"") -> bytes:
-    """Like :func:`composite`, but faster, for a raw transaction ID and an optional, encoded second field."""
+    """Build a composite whose first field is a transaction ID, faster than :func:`composite` would.
+
+    ``txn_id`` is not yet encoded. ``second`` is the second field, already encoded, or empty if there is none.
+    """
     size = 3 + len(txn_id) + len(second)
     if size > 0xFF:
         return composite(code, encode_binary(txn_id), second or NULL)

@@ -52,7 +52,8 @@ class DecodeError(ValueError):
 
 # Takes the buffer, the offset after the format code and the nesting depth. Returns the value and its end offset.
 _Decoder = Callable[[bytes, int, int], "tuple[Any, int]"]
-# Indexed by format code. Below, `wide` selects the variant of a type whose size and count take four bytes, not one.
+# The decoder for each format code. In the functions that build decoders, `wide` selects the variant of a type whose
+# size and count take four bytes, not one, and `typed` keeps the wrapper classes of jmsish.types.
 _Table = list[_Decoder]
 
 
@@ -85,7 +86,10 @@ def _constant(value: Any) -> _Decoder:
 
 
 def _fixed(layout: Struct, value_type: type | None) -> _Decoder:
-    """Build a decoder for a fixed-width number. It bypasses the range check of ``value_type``, which cannot fail."""
+    """Build a decoder for a fixed-width number, which it wraps in ``value_type`` unless that is None.
+
+    The range check in the wrapper's constructor is skipped, because a number of this width is always in range.
+    """
     unpack, width = layout.unpack_from, layout.size
     if value_type is None:
         return lambda buf, pos, depth: (unpack(buf, pos)[0], pos + width)
@@ -183,13 +187,14 @@ def _list(table: _Table, wide: bool) -> _Decoder:
 
 
 _LARGE_MAP = 512
-"""Maps with more keys and values than this may use only collision-resistant key types."""
+"""A map with more items than this, counting keys and values, may use only the key types in ``_SAFE_KEY_CODES``."""
 _SAFE_KEY_CODES = frozenset(range(0x40, 0x45)) | frozenset((
     0x50, 0x51, 0x52, 0x53, 0x54, 0x55, 0x56, 0x60, 0x61, 0x70, 0x71, 0x73, 0x80, 0x81, 0x83,
     0xA0, 0xA1, 0xA3, 0xB0, 0xB1, 0xB3,
 ))  # fmt: skip
-"""Key types that a peer cannot make collide in a dict. Text and binary hashes are randomized, and at most 16 64-bit
-integers share a hash. A frame full of colliding UUIDs, decimals or described values would take seconds to decode.
+"""Format codes of the key types for which a peer cannot cause many hash collisions in a dict. Text and binary hashes
+are randomized, and at most 16 64-bit integers share a hash. By contrast, a frame full of colliding UUIDs, decimals or
+described values would take seconds to decode.
 """
 
 

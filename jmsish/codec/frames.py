@@ -151,7 +151,10 @@ def read_fields(buf: bytes, pos: int, end: int) -> tuple[list[Any], int]:
 
 
 def check_frame(size: int, offset: int, frame_type: int, limit: int, opened: bool) -> None:
-    """Raise ProtocolError unless a frame header has a valid size, data offset and type."""
+    """Raise ProtocolError unless a frame header has a valid size, data offset and type.
+
+    ``limit`` is the maximum frame size. If ``opened`` is false, the error says that it is the limit before open.
+    """
     if size > limit:
         when = "" if opened else " before open"
         raise ProtocolError(FRAMING_ERROR, f"frame of {size} bytes exceeds the limit of {limit}{when}")

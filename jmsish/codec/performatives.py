@@ -232,7 +232,7 @@ def encode_disposition(is_receiver: bool, first: int, last: int, settled: bool, 
         DISPOSITION,
         encode_boolean(is_receiver),
         encode_uint(first),
-        # Always included, because some protocol test suites compare it with `first`.
+        # `last` is optional if it equals `first`, but is always written: some protocol test suites compare the two.
         encode_uint(last),
         encode_boolean(settled),
         NULL if state is None else state,

@@ -288,9 +288,10 @@ _STATE_CACHE_SIZE = 512
 
 
 def _match_txn_state(encoded: bytes) -> DeliveryState | None:
-    """Decode the common transaction states quickly, since each new transaction ID misses the cache.
+    """Decode ``Declared``, or a ``TransactionalState`` with no outcome or accepted, without the general decoder.
 
-    Guess the state from a few bytes, and return None unless the guess encodes to exactly ``encoded``.
+    These need a fast path because each new transaction ID misses ``_STATE_CACHE``. The state is guessed from a few
+    bytes. Return None unless the guess encodes to exactly ``encoded``.
     """
     if len(encoded) < 8:
         return None

@@ -84,7 +84,7 @@ class Coordinator:
 
 @dataclass(frozen=True, slots=True)
 class UnknownTerminus:
-    """An unrecognized terminus, preserved so that the rejection can name it."""
+    """A source or target of an unknown type, kept as it was decoded. ``descriptor`` is None if it had none."""
 
     descriptor: Any
     value: Any

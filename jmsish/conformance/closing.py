@@ -1,4 +1,7 @@
-"""Scenarios for closing consumers, sessions and connections."""
+"""Scenarios for closing consumers, sessions and connections.
+
+In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+"""
 
 from __future__ import annotations
 

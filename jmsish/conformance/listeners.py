@@ -1,4 +1,7 @@
-"""Scenarios for message listeners."""
+"""Scenarios for message listeners.
+
+In a script such as ``"m1 m1*2"``, each word is the body of an expected message, and ``*2`` is its delivery count.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ def _is_unexpected(record: logging.LogRecord) -> bool:
 
 
 class _Listener:
-    """Records each message, then calls the scenario's action."""
+    """A message listener that records each message, then calls ``action`` with it and its position, counted from 1."""
 
     def __init__(self, stage: Stage, expected: str, action: Callable[[jmsish.Message, int], Any]) -> None:
         self.stage = stage

@@ -1,4 +1,7 @@
-"""Scenarios for ordering, priority, expiry, delivery delay, message groups and zero prefetch."""
+"""Scenarios for ordering, priority, expiry, delivery delay, message groups and zero prefetch.
+
+In a script such as ``"m1 none"``, ``m1`` is the body of an expected message, and ``none`` means that none may arrive.
+"""
 
 from __future__ import annotations
 
@@ -91,7 +94,8 @@ def delayed(stage: Stage) -> None:
 def groups(stage: Stage) -> None:
     consumers = [stage.connect(prefetch=1).create_session().create_consumer(stage.queue()) for _ in range(2)]
     stage.send(numbered(6), properties={"JMSXGroupID": "g"})
-    # Both consumers ask before either is emptied: on some brokers, a consumer has no credit until it receives.
+    # Call receive on both consumers before draining either. With some brokers, a consumer has no credit until its first
+    # receive, so the second could otherwise never be sent any of the group.
     first = [consumer.receive(timeout=stage.quiet) for consumer in consumers]
     actual = [[] if message is None else [message.body] for message in first]
     for consumer, bodies in zip(consumers, actual, strict=True):

@@ -1,4 +1,7 @@
-"""Scenarios for prefetched messages, which must reach the next consumer in order and not marked as redelivered."""
+"""Scenarios for prefetched messages, which must reach the next consumer in order and not marked as redelivered.
+
+In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ REGISTRY: dict[str, Scenario] = {}
 
 
 def scenario(name: str, title: str, *needs: str) -> Callable[[ScenarioFunction], ScenarioFunction]:
-    """Register the decorated function as a scenario."""
+    """Register the decorated function as a scenario. The arguments are the fields of `Scenario`."""
 
     def register(play: ScenarioFunction) -> ScenarioFunction:
         if name in REGISTRY:

@@ -39,7 +39,7 @@ FAIL = "fail"
 NOT_SUPPORTED = "not supported"
 
 DEFAULT_TIMEOUTS = {"request_timeout": 10, "close_timeout": 10, "send_timeout": 10}
-"""Keeps an unresponsive broker from stalling the run."""
+"""Default connection options, in seconds, that keep an unresponsive broker from stalling the run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +184,11 @@ def router_needs_queue(router: str) -> str:
 
 
 def missing_features(metadata: ConnectionMetaData) -> Mapping[str, str]:
-    """Return the unavailable features with their reasons. Through a router, only the given queue is usable."""
+    """Return the features that the peer lacks, each with the reason.
+
+    Through a router, scenarios can use only the queue that the user named, so topics and temporary destinations count
+    as missing too.
+    """
     if not router_id(metadata):
         return metadata.missing
     reason = f"the address would belong to the router {router_id(metadata)}, which stores no messages"

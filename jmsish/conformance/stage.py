@@ -17,7 +17,7 @@ from jmsish import AcknowledgeMode
 from jmsish.errors import JMSError
 
 QUIET_SECONDS = 0.25
-"""Default wait when no message is expected. A broker may need some time to requeue one."""
+"""Default time to wait before concluding that no message arrives. A broker may need some time to requeue one."""
 
 
 class MismatchError(Exception):
@@ -25,7 +25,10 @@ class MismatchError(Exception):
 
 
 def script_word(message: jmsish.Message | None) -> str:
-    """Format a message as a script word, checking that its redelivered flag matches its count (JMS 3.1, 3.4.7)."""
+    """Return a message in script notation: ``m1``, ``m1*2`` for its second delivery, or ``none`` for None.
+
+    Raise `MismatchError` if its redelivered flag contradicts its delivery count (JMS 3.1, 3.4.7).
+    """
     if message is None:
         return "none"
     count = message.delivery_count

@@ -1,4 +1,7 @@
-"""Scenarios for topics and for durable and shared subscriptions."""
+"""Scenarios for topics and for durable and shared subscriptions.
+
+In a script such as ``"m1 none"``, ``m1`` is the body of an expected message, and ``none`` means that none may arrive.
+"""
 
 from __future__ import annotations
 

@@ -59,7 +59,8 @@ class ActiveMQNodes(EmulatedNodes):
         self._check_supported(name, kind)
         if kind == TOPIC:
             key = _binding_key(name)
-            # The link's permission check saw ">" as an ordinary word, so repeat it with the wildcard.
+            # When the link's address was checked against the user's permissions, ">" counted as an ordinary word. Check
+            # again with the "#" wildcard that it was translated to.
             if key != name and not permissions.sources(prefix + key):
                 raise Rejection(UNAUTHORIZED_ACCESS, f"receiving from every topic of {name!r} is not permitted")
             return super().resolve(key, kind, permissions)
@@ -82,7 +83,8 @@ class ActiveMQNodes(EmulatedNodes):
         elif (kind == TOPIC or is_virtual) and "#" in words:
             feature = "'#' in topic names, because ActiveMQ's wildcard is '>'"
         elif ">" in words[:-1] and (is_virtual or (kind == TOPIC and words[-1] == ">")):
-            # Only in these cases does ActiveMQ treat it as a wildcard. In other topic names it is literal text.
+            # ActiveMQ treats a ">" before the last word as a wildcard only in a virtual topic's queue, or in a topic
+            # that also ends with ">". In other topic names it is literal text.
             feature = "the wildcard '>' before the last word"
         elif kind != TOPIC and not is_virtual and ("*" in words or ">" in words):
             feature = "wildcard queues"
@@ -92,7 +94,9 @@ class ActiveMQNodes(EmulatedNodes):
 
     def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
         queue = super()._create(name, settings, owner)
-        with suppress(GateClosed, Rejection):  # The first link to the queue tries again and gets the error.
+        # Binding fails if the exchange is frozen or the key is invalid. `resolve` tries again when a link attaches to
+        # the queue, and that link then waits for the freeze or gets the error.
+        with suppress(GateClosed, Rejection):
             self._bind_to_virtual_topic(queue)
         return queue
 
@@ -116,14 +120,18 @@ def _binding_key(topic: str) -> str:
 
 
 class _RetainingLink(OutgoingLink):
-    """Keeps the messages that its consumer did not accept and resends them in order. Requeues them when it ends."""
+    """A consumer's link that keeps released, modified and rolled-back messages, and resends them in order.
+
+    The messages that it still holds when it ends are requeued.
+    """
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._retained: deque[Entry] = deque()
         self._failures: dict[Entry, int] = {}
-        """Failed attempts per message. They are added to the delivery count on this link only."""
+        """Failed attempts per message. They raise the delivery count sent on this link, not the one in the queue."""
         self._final_outcome: DeliveryState = MODIFIED_FAILED
+        """The outcome applied to the messages that are still retained when the link ends."""
 
     def retain(self, entry: Entry, failed: bool) -> None:
         if self.ended or not entry.payload:
@@ -188,7 +196,7 @@ def _retain(consumer: Consumer, entry: Entry, failed: bool) -> bool:
     if not isinstance(consumer, _RetainingLink) or consumer.ended or consumer.presettled:
         return False
     queue = consumer.queue
-    if queue.settings.max_delivery_attempts or queue.settings.redelivery_delay:  # These need a requeue to work.
+    if queue.settings.max_delivery_attempts or queue.settings.redelivery_delay:  # Both apply only on a requeue.
         return False
     queue.with_payload(entry, partial(consumer.retain, entry, failed))
     return True

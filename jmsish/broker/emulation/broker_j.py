@@ -1,4 +1,7 @@
-"""Emulates Qpid Broker-J: it requeues rejected messages, and a rollback loses those released in the transaction."""
+"""Emulates Qpid Broker-J.
+
+It requeues rejected messages. It also loses a message that was released in a transaction which then rolls back.
+"""
 
 from __future__ import annotations
 

@@ -99,7 +99,8 @@ class EmulatedConnection(ServerConnection):
 
     control_link_class: type[ControlLink] = EmulatedControlLink
 
-    # The base class's table refers to its own methods directly, which would bypass the overrides.
+    # HANDLERS maps engine events to ServerConnection's own functions, which would bypass the overrides in this class
+    # and its subclasses. These lambdas look the method up on the connection instead.
     handlers = {
         **HANDLERS,
         events.OPENED: lambda connection: connection._opened(),
@@ -118,7 +119,9 @@ class EmulatedConnection(ServerConnection):
         self._nodes: EmulatedNodes = broker.nodes
         self.emulation: Emulation = broker.nodes.emulation
         self._ignored_outcomes: dict[OutgoingLink, list[Entry]] = {}
-        """Messages whose transactional outcome was ignored. They are requeued when their link ends."""
+        """For each link, the messages whose outcome was ignored because of ``only_accepts_in_transactions``. They stay
+        acquired, and are requeued when the link ends.
+        """
 
     def _opened(self) -> None:
         remote = self.engine.remote
@@ -161,6 +164,7 @@ class EmulatedConnection(ServerConnection):
         """Raise if the emulated broker would refuse a link with this terminus."""
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
+        """Parse a source's filters. Without ``subject_filters``, binding filters are kept only for an exchange."""
         filters, link = super().read_filters(requested), self._nodes.attaching
         if link is not None and isinstance(link.remote_source, Source) and not self.emulation.subject_filters:
             if self._nodes.exchange_of(link.remote_source.address or "", "") is None:
@@ -202,6 +206,7 @@ class EmulatedConnection(ServerConnection):
         super()._delivered(link, delivery)  # On a detached link, this drops the message and fails its transaction.
 
     def _check_message(self, payload: bytes) -> None:
+        """Raise ``Rejection`` if an annotation or application property requests a feature that is not emulated."""
         # Search the raw bytes first, so that most messages need no decoding.
         if any(prefix.encode() in payload for prefix in self.emulation.unsupported_extensions):
             message = ReceivedMessage(payload)
@@ -235,7 +240,7 @@ class EmulatedConnection(ServerConnection):
         super()._disposed(session, deliveries, state, settled, False)
 
     def _translate_outcome(self, outcome: DeliveryState | None) -> DeliveryState | None:
-        """Return the outcome to apply instead, where the emulated broker gives a receiver's outcome another effect."""
+        """Return the outcome that has the effect which ``outcome`` has on the real broker. Often it is the same one."""
         undeliverable = isinstance(outcome, Modified) and outcome.undeliverable_here
         return Rejected(None) if undeliverable and self.emulation.undeliverable_here_is_rejected else outcome
 
@@ -271,9 +276,10 @@ class EmulatedConnection(ServerConnection):
                 self._requeue_ignored(consumer)
 
     def _requeue_unsettled(self, session: EngineSession, counted: bool | None, link: Link | None = None) -> None:
-        """Requeue the unsettled messages of a session or one of its links, overriding the default outcome.
+        """Requeue the unsettled messages of a session, or only those of ``link``, ignoring the default outcome.
 
-        ``counted`` says whether their delivery count rises. With None, the default outcome applies after all.
+        ``counted`` says whether their delivery count rises. If it is None, do nothing, so that the base class applies
+        the link's default outcome as usual.
         """
         if counted is None:
             return

@@ -27,7 +27,7 @@ class EmulatedParser(MessageParser):
     def read(self, payload: bytes) -> int | Arrival:
         arrival = self._parser.read(payload)
         scheduled = self._scheduled_time(payload)
-        if isinstance(arrival, int):  # The priority of a message that has no other delivery option.
+        if isinstance(arrival, int):  # The parser returns only the priority if nothing else affects delivery.
             if not scheduled:
                 return self._effective_priority(arrival)
             arrival = Arrival(payload, arrival)

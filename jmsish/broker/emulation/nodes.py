@@ -33,7 +33,7 @@ class EmulatedNodes(NodeRegistry):
 
     @property
     def is_resolving_source(self) -> bool:
-        """Whether the address being resolved is a consumer's. On its link, the broker is the sender."""
+        """Whether the address being resolved is the source of a consumer's link, on which the broker is the sender."""
         return self.attaching is not None and self.attaching.is_sender
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:

@@ -56,7 +56,7 @@ class Emulation:
     topic_by_default: bool = False
     """An unknown address is a topic unless the link has the ``queue`` capability."""
     queue_defaults: QueueSettings = field(default_factory=QueueSettings)
-    """In ``dead_letter``, ``{}`` stands for the name of the queue."""
+    """The product's default queue settings. In their ``dead_letter``, ``{}`` stands for the name of the queue."""
     unroutable: Literal["release", "discard"] | None = None
     """What happens to a message that matches no binding, unless the sending link requests otherwise."""
     priority_levels: Literal[1, 2, 10] = 10
@@ -66,7 +66,7 @@ class Emulation:
     link_capabilities: tuple[str, ...] = ()
     """Capabilities offered to a link that requests them."""
     subject_filters: bool = False
-    """Binding filters also apply to queues and topics, not only to exchanges."""
+    """If true, a filter with a binding key or pattern also applies to queues and topics, not only to exchanges."""
     browsing: bool = True
     """If false, a browser consumes the messages."""
     shared_subscriptions: bool = True
@@ -84,20 +84,22 @@ class Emulation:
     detach_counts_as_failure: bool | None = None
     """Whether a detach raises the delivery count of unsettled messages. None applies the link's default outcome."""
     close_counts_as_failure: bool | None = None
-    """The same for the end of a session or the clean close of a connection."""
+    """Like ``detach_counts_as_failure``, for the end of a session or the clean close of a connection."""
     connection_loss_counts_as_failure: bool | None = None
-    """The same for a lost connection."""
+    """Like ``detach_counts_as_failure``, for a lost connection."""
 
     # Transactions
     transactions: bool = True
     coordinator_capabilities: tuple[str, ...] = (_LOCAL_TRANSACTIONS,)
     coordinator_credit: int = 1000
     unknown_transaction: Literal["reject", "detach", "close"] = "reject"
-    """The response to the discharge of an unknown transaction."""
+    """Whether discharging an unknown transaction rejects the request, detaches its link or closes the connection."""
     only_accepts_in_transactions: bool = False
     """A transactional outcome other than accepted is ignored, and the message stays acquired until its link ends."""
     ignored_outcome_counts_as_failure: bool = False
-    """A message whose outcome was ignored is requeued with a higher delivery count."""
+    """If true, a message whose outcome ``only_accepts_in_transactions`` ignored is requeued with a higher delivery
+    count.
+    """
 
     def open_fields(self) -> dict[str, Any]:
         """Return the engine options that determine the open frame."""
@@ -117,7 +119,7 @@ class Emulation:
         return Rejection(NOT_IMPLEMENTED, f"the {self.name} emulation does not support {feature}")
 
     def check_extensions(self, names: Iterable[object]) -> None:
-        """Raise if one of the names requests a feature that is not emulated."""
+        """Raise ``Rejection`` if an annotation, property or filter name has a prefix in ``unsupported_extensions``."""
         for name in map(str, names):
             for prefix, feature in self.unsupported_extensions.items():
                 if name.startswith(prefix):

@@ -80,7 +80,10 @@ def _split(address: str) -> list[str]:
 
 
 class QuorumSettlement(Settlement):
-    """Counts every requeue toward the delivery limit, even if the delivery count in the header stays the same."""
+    """Counts every requeue toward ``max_delivery_attempts``, as a quorum queue does.
+
+    This includes a release, which leaves the delivery count in the message's header unchanged.
+    """
 
     __slots__ = ()
 
@@ -107,7 +110,7 @@ class RabbitMQConnection(EmulatedConnection):
             raise Rejection(NOT_IMPLEMENTED, f"Dynamic {type(terminus).__name__.lower()} not supported")
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
-        """Ignore all filters and confirm none: RabbitMQ applies them to streams only."""
+        """Apply no filter and echo none in the attach response: RabbitMQ applies filters to streams only."""
         return Filters(granted={})
 
     def _accept_message(self, handler: IncomingLink, delivery: Delivery) -> None:
@@ -134,7 +137,7 @@ class RabbitMQ3Connection(EmulatedConnection):
             link.remote_source = replace(link.remote_source, default_outcome=RELEASED)
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
-        """Confirm every filter and apply none."""
+        """Echo every filter in the attach response, as if it were in effect, but apply none."""
         return Filters(granted=dict(requested or {}))
 
     def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
@@ -147,7 +150,8 @@ class RabbitMQ3Connection(EmulatedConnection):
         if not isinstance(state, Modified):
             super()._on_outcome(session, deliveries, state, settled)
             return
-        if settled:  # The end of the session requeues only unsettled deliveries.
+        # Ending the session requeues only unsettled deliveries, so release settled ones first.
+        if settled:
             super()._on_outcome(session, deliveries, RELEASED, settled)
         self._end_session(session, AmqpError(INVALID_FIELD, "Unrecognised state"))
 

@@ -104,8 +104,8 @@ def _with_properties(payload: bytes, added: Mapping[Any, Any]) -> bytes:
 class _ServiceBusRequestNode(ManagementNode):
     """A request-response node: ``$cbs`` (claims-based security), which accepts tokens, or an entity's ``$management``.
 
-    Neither changes anything in the emulation, so they need no permissions. ``handle`` returns the application
-    properties of the response.
+    Requests to either node change nothing in the emulation, so ``check`` requires no permissions. ``handle`` takes a
+    request and returns the application properties of the response.
     """
 
     def __init__(self, broker: Broker, address: str, handle: Callable[[ReceivedMessage], dict[str, Any]]) -> None:
@@ -149,7 +149,10 @@ def _check_token(request: ReceivedMessage, now: float) -> tuple[HTTPStatus, str]
 
 
 class _PeekLockLink(OutgoingLink):
-    """Locks each unsettled message for a limited time. The SDKs read the delivery tag, a UUID, as the lock token."""
+    """A consumer's link in peek-lock mode: a message that is not settled within ``_LOCK_SECONDS`` is requeued.
+
+    Each delivery tag is a UUID, because the Azure SDKs read it as the lock token.
+    """
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -190,7 +193,7 @@ class _StoredPeekLockLink(StoredOutgoingLink, _PeekLockLink):
 
 
 class ServiceBusConnection(EmulatedConnection):
-    """A connection to Service Bus. Sessions, deferral and entity management operations are refused."""
+    """A connection to Service Bus. It refuses Service Bus message sessions, deferral and ``$management`` requests."""
 
     def __init__(self, broker: Broker, *arguments: Any) -> None:
         super().__init__(broker, *arguments)
@@ -232,9 +235,10 @@ class ServiceBusConnection(EmulatedConnection):
             handler.posted(delivery)
 
     def _accept_batch(self, handler: IncomingLink, delivery: Delivery, messages: list[bytes]) -> None:
-        """Enqueue the messages of a batch, which has only one delivery to report an outcome on.
+        """Enqueue the messages that were sent together in one batch transfer.
 
-        The last message uses that delivery. The others are treated as pre-settled, so their failure closes the link.
+        The batch is a single delivery, so only one outcome can be reported: that of the last message. The others are
+        treated as pre-settled, so a failure to enqueue one of them closes the link.
         """
         for payload in messages:
             ReceivedMessage(payload).check()
@@ -258,7 +262,8 @@ class ServiceBusConnection(EmulatedConnection):
         if isinstance(outcome, Modified) and (outcome.undeliverable_here or outcome.message_annotations):
             self._refuse_modified(session, deliveries, outcome, settled)
         elif isinstance(state, Rejected):
-            # The SDK takes an error in the echoed outcome to mean that dead-lettering failed.
+            # The SDK dead-letters a message by rejecting it. If the broker's settlement repeated the error of that
+            # outcome, the SDK would conclude that dead-lettering had failed.
             _settle_as_rejected(session, deliveries, None)
             super()._on_outcome(session, deliveries, state, True)
             if self.uses_store and not settled:
@@ -269,7 +274,10 @@ class ServiceBusConnection(EmulatedConnection):
     def _refuse_modified(
         self, session: EngineSession, deliveries: list[Delivery], outcome: Modified, settled: bool
     ) -> None:
-        """Requeue the messages and report the error: in the settlement or, if already settled, by closing the link."""
+        """Refuse a ``modified`` outcome that defers messages or changes their properties, and requeue the messages.
+
+        The error is reported in the broker's settlement or, if the receiver has already settled, by closing the link.
+        """
         feature = "deferral" if outcome.undeliverable_here else "changing properties on abandon"
         error = self.emulation.unsupported(f"{feature} (requested with the outcome modified)").error
         _settle_as_rejected(session, deliveries, error)
@@ -281,7 +289,10 @@ class ServiceBusConnection(EmulatedConnection):
 
 
 def _settle_as_rejected(session: EngineSession, deliveries: list[Delivery], error: AmqpError | None) -> None:
-    """Settle the unsettled deliveries as ``rejected``, which is how the SDK learns the result of its outcome."""
+    """Settle the deliveries that are still unsettled as ``rejected``, with ``error``.
+
+    The SDK sends its outcome unsettled, and learns from the broker's settlement whether that outcome was applied.
+    """
     for delivery in deliveries:
         if not (delivery.settled or delivery.remote_settled):
             session.disposition(delivery, Rejected(error), settled=True)

@@ -107,7 +107,10 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def send_timeout(arguments: argparse.Namespace, url: str, options: dict[str, Any]) -> float:
-    """Return --timeout, the URL's send timeout or the default. Without one, a full target would block for ever."""
+    """Return --timeout, else the URL's send timeout, else the default.
+
+    There is always a timeout, because a send to a full target would otherwise block for ever.
+    """
     configured = parse_target(url, options).options.send_timeout
     return float(arguments.timeout or configured or DEFAULT_TIMEOUT)
 
@@ -123,20 +126,25 @@ def open_source(
     session: jmsish.Session, source: jmsish.Queue, selector: str | None, prefetch: int | None = None
 ) -> jmsish.MessageConsumer:
     consumer = session.create_consumer(source, selector, prefetch=prefetch)
-    consumer.include_unreadable = True  # A consumer returns these as undeliverable, and RabbitMQ then deletes them.
+    # By default, a consumer returns malformed messages to the broker as undeliverable, and RabbitMQ then deletes them.
+    consumer.include_unreadable = True
     return consumer
 
 
 def copy_for_target(message: jmsish.Message, source: jmsish.Queue) -> jmsish.Message:
-    """Return the copy to send, which leaves the original free to be released. Raise if the message is malformed."""
-    if not message.delivery_count:  # see MessageConsumer.include_unreadable
+    """Return a copy of the message to send to the target. Raise `CommandError` if the message is malformed.
+
+    Sending the copy leaves the original untouched, so that it can still be released if the send fails.
+    """
+    if not message.delivery_count:  # With `include_unreadable`, a malformed message has a delivery count of 0.
         raise CommandError(
             f"the next message on {source} is malformed: remove it with "
             "`jmsish receive URL FROM -n 1 --include-unreadable --file FILE`"
         )
     outgoing = copy.copy(message)
     if DUPLICATE_ID in outgoing.properties:
-        # Artemis accepts and discards a message whose ID the target has seen, such as a returning dead letter.
+        # Artemis accepts but discards a message whose duplicate detection ID the target has already seen, as it has for
+        # a dead letter that returns to its original queue. So remove the ID.
         outgoing._locked_properties = False  # `clear_properties` would lose the values that JMS has no type for.
         del outgoing.properties[DUPLICATE_ID]
     return outgoing
@@ -160,7 +168,10 @@ def forward(
     timeout: float,
     moved: Counter[str],
 ) -> None:
-    """Send, wait and acknowledge one message at a time, so that no message can overtake a rejected one."""
+    """Move messages without a transaction: send one, wait until the target accepts it, then acknowledge it.
+
+    Only one message is in flight at a time, so that no message can overtake a rejected one.
+    """
     producer = outbound.create_session().create_producer(target)
     session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
     consumer = open_source(session, source, arguments.selector)
@@ -182,7 +193,7 @@ def forward(
 
 
 def release(consumer: jmsish.MessageConsumer, message: jmsish.Message) -> None:
-    """Requeue a message without using up one of its delivery attempts."""
+    """Close the consumer and requeue its message without using up one of the message's delivery attempts."""
     with suppress(jmsish.JMSError):  # if the connection is lost, the broker requeues it anyway
         message.set_int_property("JMS_AMQP_ACK_TYPE", ACK_TYPE_RELEASED)
         consumer.close()
@@ -220,11 +231,14 @@ class TransactedMove:
         self._target = target
         self._limit: int | None = arguments.count
         self._batch_size = min(arguments.batch, self._limit or arguments.batch)
-        # Attach to the target first: if it is missing or forbidden, no message has used up a delivery attempt.
+        # Create the producer before the consumer, so that a missing or forbidden target is detected before any message
+        # is fetched and uses up a delivery attempt.
         self._producers = {} if target is None else {target: session.create_producer(target)}
         self._consumer = open_source(session, source, arguments.selector, self._batch_size)
-        self._sent_ids: set[str] = set()  # detects a message that was dead-lettered again, to avoid an endless loop
-        self._error: CommandError | None = None  # raised after the messages ahead of its cause are committed
+        self._sent_ids: set[str] = set()
+        """IDs of the messages sent. One that comes back, say as a dead letter, ends the move to avoid a loop."""
+        self._error: CommandError | None = None
+        """Why a message cannot be moved. `run` raises it after committing the messages ahead of that one."""
 
     def run(self, moved: Counter[str]) -> None:
         """Move the messages, counting those that were committed in ``moved``."""
@@ -250,7 +264,8 @@ class TransactedMove:
             except CommandError as error:
                 target, self._error = None, error
             if target is None:
-                # This message must stay on the queue, so repeat the batch without it.
+                # This message must stay on the queue, but a commit would consume it. Roll back, and move only the
+                # messages that came before it.
                 self._session.rollback()
                 return self._move_batch(index)[0], False
             self._producers[target].send(message, **send_options(message))
@@ -260,7 +275,10 @@ class TransactedMove:
         return batch, True
 
     def _target_of(self, message: jmsish.Message) -> jmsish.Destination | None:
-        """Return the message's target, or None if it has come back. Raise `CommandError` if it has none."""
+        """Return the message's target, or None if this move sent the message and it has come back to the source.
+
+        Raise `CommandError` if no target was given and the message's original queue is unknown or no longer exists.
+        """
         if message.jms_message_id in self._sent_ids:
             return None
         return self._target or self._original_queue(message)

@@ -72,6 +72,7 @@ def _as_dict(report: Report) -> dict[str, Any]:
 
 
 def _print_new(report: Report, first: int) -> None:
+    """Print the findings from index ``first`` on."""
     for finding in report.findings[first:]:
         print(f"{LABELS[finding.result]} {finding.what:21} {printable(finding.detail)}")
         if finding.advice:
@@ -85,6 +86,7 @@ def _diagnose(
     timeout = arguments.timeout
 
     def step(action: Any, *args: Any) -> Any:
+        """Call ``action``, then print the findings that it added, unless the output is JSON."""
         first = len(report.findings)
         try:
             return action(*args)

@@ -16,6 +16,7 @@ class Finding:
     """The result of one connection stage or feature check. The field names are the keys of the JSON output."""
 
     what: str
+    """The name of the stage or check, such as ``TLS``, ``open`` (the login) or ``send``."""
     result: str
     """`OK`, `MISSING` (not supported by the broker), `FAILED` or `SKIPPED`."""
     detail: str = ""

@@ -82,7 +82,10 @@ def _probe(open_socket: SocketFactory, request: bytes) -> bytes:
 
 
 def detect_protocol(open_socket: SocketFactory) -> str:
-    """Probe with each protocol until the server responds. Returns an empty string if it never does."""
+    """Send each known protocol's opening request until the server responds, and return the protocol it speaks.
+
+    Returns an empty string if it never responds.
+    """
     if speaks_tls(open_socket):
         return "TLS"
     for request, protocol in (

@@ -25,7 +25,11 @@ _UNKNOWN_ISSUER = (18, 19, 20, 21)
 
 
 class ConnectionProbe:
-    """Runs the stages against one broker address, each on a new connection."""
+    """Checks the layers of a connection to one broker address, opening a new connection for each.
+
+    Each check, or *stage*, is a method that returns the text to show for its success, returns None if the layer is not
+    used, or raises `StageError`.
+    """
 
     def __init__(self, target: ConnectionTarget, context: ssl.SSLContext | None, timeout: float) -> None:
         assert target.host is not None and target.port is not None
@@ -156,7 +160,11 @@ class ConnectionProbe:
             raise StageError(f"the TLS handshake failed: {reason}", self._tls_advice()) from None
 
     def _raise_for_alert(self, error: Exception) -> None:
-        """Report a TLS alert. With TLS 1.3, a missing or rejected client certificate shows only after the handshake."""
+        """Raise `StageError` if ``error`` is a TLS alert from the broker.
+
+        The stages after TLS need this: with TLS 1.3, the alert for a missing or rejected client certificate arrives
+        only after the handshake.
+        """
         if isinstance(error, ssl.SSLError) and "_ALERT_" in (error.reason or ""):
             if_rejected = "check that the broker trusts the certificate in --cert"
             if_missing = "the broker may require a client certificate: --cert FILE, --key FILE"
@@ -194,7 +202,7 @@ class ConnectionProbe:
         return StageError(f"certificate verification failed: {error.verify_message}")
 
     def _certificate_names(self) -> list[str]:
-        """Return the alternative names of a certificate that is valid apart from its host name."""
+        """Connect again without checking the host name, and return the certificate's subject alternative names."""
         assert self.context is not None
         saved_setting, self.context.check_hostname = self.context.check_hostname, False
         try:
@@ -223,6 +231,7 @@ class ConnectionProbe:
         return f"the subprotocol amqp at {self.target.path}"
 
     def _websocket_handshake(self, sock: socket.socket) -> tuple[WebSocketCodec, bytes]:
+        """Perform the WebSocket handshake. Return the codec and any AMQP bytes that arrived with the response."""
         codec, _ = transport_layers(self.target)
         assert codec is not None
         codec.start()

@@ -1,4 +1,8 @@
-"""Validate received messages and decode their sections on demand."""
+"""Validate received messages and decode their sections on demand.
+
+Byte literals that start with 0x00 and ``S`` are section descriptors. The third byte is ``t`` for application
+properties, ``u`` for data, ``v`` for amqp-sequence or ``w`` for amqp-value. A fourth byte is the value's format code.
+"""
 
 from __future__ import annotations
 
@@ -43,12 +47,12 @@ class Prefix:
         self.annotations = annotations
         """Shared between messages: do not modify."""
         self.jms_annotations: Any = None
-        """The result of ``jmsish.message.headers.jms_annotations``, which caches it here."""
+        """The parsed JMS annotations, or None until ``jmsish.message.headers.jms_annotations`` stores them here."""
 
 
 _SharedParse = tuple[int, Prefix, dict[int, str | None]]
-"""What messages that match one ``PrefixPattern`` share: the offset of the bare message, the prefix, and the string
-fields of the properties section that have been read so far.
+"""The parse results shared by all messages that match one ``PrefixPattern``: the offset of the bare message, the
+``Prefix``, and a cache of the string fields of the properties section, by field index.
 """
 
 _PREFIX_CACHE: dict[bytes, Prefix] = {}
@@ -148,7 +152,10 @@ class ReceivedMessage:
             self._body_offset = end if payload.startswith(_BODY_DESCRIPTORS, end) else -1
 
     def _match_simple_body(self, pos: int) -> bool:
-        """Recognize optional application properties followed by one string or data section that ends the message."""
+        """Return whether the rest of the message, from ``pos``, is optional application properties and a simple body.
+
+        A simple body is one string or one data section. On a match, record the offsets of both parts.
+        """
         payload = self.payload
         try:
             start = skip(payload, pos + 3) if payload.startswith(_PROPERTY_MAPS, pos) else pos
@@ -322,13 +329,18 @@ class ReceivedMessage:
 
 
 class Reader:
-    """Validates the messages of one link, skipping the sections that repeat an earlier message (``prefix_cache``)."""
+    """Validates the messages that arrive on one link.
+
+    If a message's header, annotations and properties equal those of an earlier one, apart from the message ID and
+    creation time, they are not parsed again. See ``prefix_cache``.
+    """
 
     __slots__ = ("_budget", "_pattern")
 
     def __init__(self) -> None:
         self._pattern: PrefixPattern | None = None
         self._budget = PATTERN_COST
+        """Limits how often ``_pattern`` is rebuilt: each message adds 1, and a rebuild subtracts ``PATTERN_COST``."""
 
     def read(self, payload: bytes) -> tuple[ReceivedMessage, int | None]:  # hot path
         """Return the validated message and its absolute expiry time, if any."""
@@ -358,7 +370,8 @@ class Reader:
             received = ReceivedMessage(payload)
             expiry = received.check()
         except DecodeError:
-            # Proton and Qpid JMS accept sections in any order. Duplicates are ambiguous and still fail.
+            # Proton and Qpid JMS accept sections in any order, so sort them and try again. A duplicated section is
+            # ambiguous and still fails.
             received = ReceivedMessage(sort_sections(payload))
             return received, received.check()
         self._budget += 1

@@ -78,7 +78,8 @@ def encode_for_send(
         id_bytes = b"" if message_id is None else message_id.encode()
         id_size = -1 if message_id is None else len(id_bytes)
         content_type, reply_to = message._content_type, message._reply_to
-        # The key holds names, because a cached temporary destination would keep its connection alive.
+        # The key holds the destinations' names, not the objects: caching a temporary destination would keep its
+        # connection alive.
         key = (
             message.type_code, id_size, not timestamp, destination.name, destination.kind_byte, prefixes, delivery_mode,
             priority, ttl, jmsx_user_id, content_type, reply_to and (reply_to.name, reply_to.kind_byte),
@@ -225,10 +226,12 @@ def encode_message(
 
 
 class MessageTemplate:
-    """Encodes bodies for one producer configuration, caching everything that does not change between messages.
+    """Turns a body into a complete encoded message, for one destination and one set of producer settings.
 
-    A message ID is ``id_prefix`` followed by the caller's sequence number. If ``id_prefix`` is None, there is no ID.
-    ``stamped`` selects whether messages have a timestamp.
+    The bytes that do not change between messages are encoded once and cached.
+
+    A message ID is ``id_prefix`` followed by the ``number`` passed to each call. If ``id_prefix`` is None, there is no
+    ID. ``stamped`` selects whether messages have a timestamp.
     """
 
     __slots__ = (
@@ -260,7 +263,8 @@ class MessageTemplate:
         self._id_prefix = None if id_prefix is None else id_prefix.encode()
         # Keyed by message type and ID length, so it stays small.
         self._layouts: dict[tuple[int, int], Layout] = {}
-        # The format of a complete short TextMessage, valid while the sequence number has the same number of digits.
+        # A bytes %-format for a whole TextMessage with a body of under 256 bytes. It contains the length of the message
+        # ID, so it is valid only for sequence numbers in range(_number_start, _number_end).
         self._text_format = b""
         self._number_start = self._number_end = 0
 

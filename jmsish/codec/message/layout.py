@@ -1,4 +1,4 @@
-"""Precomputed byte formats for the sections before a message's body.
+"""Layouts: pre-encoded header, annotations and properties sections, as templates for the bytes ``%`` operator.
 
 A producer's messages usually differ only in ID, times and body, so everything else is encoded once.
 """
@@ -62,7 +62,7 @@ def escape_format(data: bytes) -> bytes:
 
 
 class SendSettings(NamedTuple):
-    """The settings and headers that determine a layout."""
+    """The producer settings and message headers that are encoded in the fixed part of a :class:`Layout`."""
 
     destination: Destination
     prefixes: Prefixes
@@ -102,7 +102,7 @@ class Layout:
         self.format = escape_format(head) + b"".join([part.format for part in parts])
 
     def fill(self, message_id: bytes, timestamp: int, expiration: int) -> bytes:
-        """Return the bytes that precede one message's body. Arguments without a placeholder are ignored."""
+        """Return one message's header, annotations and properties. An ID or time that the layout lacks is ignored."""
         if self._has_id and self._stamped and not self._ttl:
             return self.format % (message_id, pack_time(timestamp))
         times: tuple[bytes, ...] = (pack_time(expiration),) if self._ttl else ()

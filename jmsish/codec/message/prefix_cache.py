@@ -25,11 +25,11 @@ _MAX_PATTERN_BYTES = 1024
 
 
 class PrefixPattern(NamedTuple):
-    """The bytes that messages share, with gaps for the message ID and the creation time.
+    """The encoded header, annotations and properties of a message, with gaps for the message ID and creation time.
 
-    Callers inline the comparison for speed: ``head`` at offset 0, ``middle`` at ``id_end`` and ``tail`` at
-    ``time_end``. A caller that exposes the ID must also check that the bytes from ``id_start`` to ``id_end`` are
-    valid text.
+    A payload matches if it has ``head`` at offset 0, ``middle`` at ``id_end`` and ``tail`` at ``time_end``. Callers
+    make this comparison themselves, to save a function call. A caller that exposes the ID must also check that the
+    bytes from ``id_start`` to ``id_end`` are valid text.
     """
 
     head: bytes
@@ -43,7 +43,7 @@ class PrefixPattern(NamedTuple):
     is_short_text: bool
     """Whether ``tail`` ends with ``SHORT_TEXT``."""
     result: Any
-    """The caller's cached parse result."""
+    """The result of parsing the message that the pattern was built from. The caller reuses it for every match."""
 
 
 def build_pattern(payload: bytes, bare: int, result: Any) -> PrefixPattern | None:

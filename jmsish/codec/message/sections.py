@@ -134,7 +134,7 @@ def section_at(buf: bytes, pos: int) -> tuple[int, int]:
 
 
 def _max_sections(size: int) -> int:
-    """Return the section limit for a message of ``size`` bytes. It bounds the time spent validating one message."""
+    """Return the most sections that a message of ``size`` bytes may have. This bounds the time spent validating it."""
     return 1000 + (size >> 10)
 
 
@@ -289,10 +289,10 @@ def encode_header(header: Header) -> bytes:
 
 
 def with_header(payload: bytes, header: Header | None, rest_offset: int, delivery_count: int = 0) -> bytes:
-    """Return the message with a new header that carries ``delivery_count``.
+    """Return the message with a new header that carries ``delivery_count``, and without delivery annotations.
 
-    ``header`` and ``rest_offset`` come from :func:`split_header`. A message without a header gets one only if the
-    count is nonzero.
+    ``header`` and ``rest_offset`` come from :func:`split_header`. A message without a header gets one only if the count
+    is nonzero.
     """
     if header is None:
         if not delivery_count:
@@ -374,9 +374,10 @@ def bare_offset(payload: bytes) -> int:
 
 
 def field_at(payload: bytes, bare: int, index: int) -> tuple[int, int] | None:  # hot path
-    """Return the offset of a properties field and the number of fields, or None if the field is absent.
+    """Return the offset of field ``index`` of the properties section, and the number of fields in that section.
 
-    Truncated data raises DecodeError, IndexError or struct.error.
+    Return None if the section is absent or ends before that field. Truncated data raises DecodeError, IndexError or
+    struct.error.
     """
     if payload[bare : bare + 3] == b"\x00Ss":
         pos = bare + 3
@@ -519,7 +520,7 @@ ExpiryAndGroup = tuple[object, object, object]
 
 
 def read_expiry_and_group(payload: bytes, bare: int) -> ExpiryAndGroup | None:
-    """Return the absolute expiry time, group ID and group sequence in one pass, or None if none is set."""
+    """Return the absolute expiry time, group ID and group sequence, or None if there is no expiry time or group ID."""
     try:
         location = field_at(payload, bare, ABSOLUTE_EXPIRY_TIME)
         if location is None:

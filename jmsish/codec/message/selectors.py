@@ -41,7 +41,7 @@ from jmsish.types import Decimal32
 __all__ = ["Predicate", "predicate", "property_scanner"]
 
 Predicate = Callable[[bytes, int], bool]
-"""Takes an encoded message and its count of previous failed deliveries."""
+"""Takes an encoded message and its count of previous failed deliveries, and returns whether the selector matches."""
 
 _unpack_uint = Struct(">I").unpack_from
 _unpack_long = Struct(">q").unpack_from
@@ -109,7 +109,7 @@ _HEADERS: Mapping[str, Callable[[bytes, int], Any]] = {
     "JMSPriority": _priority,
     "JMSXDeliveryCount": lambda payload, delivery_count: min(delivery_count + 1, _INT_MAX),
 }
-"""Getters for the names that refer to the header section."""
+"""The function that returns the value of each selector identifier that refers to the header section."""
 
 _FIELDS: Mapping[str, tuple[int, Callable[[Any], Any]]] = {
     "JMSCorrelationID": (CORRELATION_ID, correlation_id_text),
@@ -121,10 +121,12 @@ _FIELDS: Mapping[str, tuple[int, Callable[[Any], Any]]] = {
     "JMSXUserID": (USER_ID, to_user_id),
     "JMS_AMQP_REPLY_TO_GROUP_ID": (REPLY_TO_GROUP_ID, to_string),
 }
-"""The field index and converter for each name that refers to the properties section."""
+"""For each selector identifier that refers to the properties section: the index of the field, and the function that
+converts its AMQP value to the JMS value.
+"""
 
 _LOCAL_PROPERTIES = frozenset({"JMS_AMQP_TTL", "JMS_AMQP_ACK_TYPE"})
-"""Names that only control sending or acknowledgement. They are always NULL in a selector."""
+"""Properties that only tell the client how to send or acknowledge a message. They are always NULL in a selector."""
 
 
 # -- application properties --------------------------------------------------------------------------------------------
@@ -185,7 +187,10 @@ def _decode_operand(payload: bytes, pos: int) -> tuple[Any, int]:
 def _scanner(
     names: frozenset[str], decode_value: Callable[[bytes, int], tuple[Any, int]] = _decode_operand
 ) -> Callable[[bytes], dict[str, Any]]:
-    """Build a scanner that stops as soon as it has found all of ``names``."""
+    """Return a function that reads the application properties in ``names`` from an encoded message into a dict.
+
+    It stops reading as soon as it has found all of them.
+    """
     name_for_key = {name.encode(): name for name in names}.get
     total = len(names)
 

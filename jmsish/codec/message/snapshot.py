@@ -23,7 +23,8 @@ def encode_snapshot(message: Message) -> bytes:
     header, annotations, properties = _header(message), _annotations(message), _properties(message)
     source, delivery_annotations = message._source, {}
     if isinstance(source, ReceivedMessage):
-        # A Message loses detail, such as a priority above 9, so fields that were not changed keep their AMQP value.
+        # A Message loses detail, such as a priority above 9. So build a second one from the received bytes, compare the
+        # two, and keep the received AMQP value of every field that has not been changed since.
         original = message_from(source, message._default_destination, message._prefixes)
         header = Header(*_keep_unchanged(list(header), list(_header(original)), list(source.header())))
         properties = _keep_unchanged(properties, _properties(original), source.properties())
@@ -45,7 +46,11 @@ def encode_snapshot(message: Message) -> bytes:
 
 
 def _keep_unchanged(current: list[Any], original: list[Any], received: list[Any]) -> list[Any]:
-    """Return the ``received`` AMQP value of each field that still equals ``original``, else its ``current`` value."""
+    """Return each field's ``received`` value if the field is unchanged, otherwise its ``current`` value.
+
+    ``received`` holds the AMQP values as they arrived. ``original`` holds the same fields as a Message reported them on
+    arrival, and ``current`` as the Message reports them now.
+    """
     return [raw if now == before else now for now, before, raw in zip(current, original, received, strict=True)]
 
 
