@@ -78,7 +78,7 @@ class ClientConnection:
         self.now = 0.0
         """Monotonic time in seconds, which the driver sets before each step."""
         self.clock_offset = 0.0
-        """How far a virtual clock has moved `now` ahead of real time. Heartbeats use real time."""
+        """The seconds by which a test's virtual clock has moved `now` ahead of real time. Heartbeats ignore them."""
 
         self.peer = peer
         """The broker's address, for error messages."""
@@ -94,7 +94,10 @@ class ClientConnection:
 
         self.started = self.was_started = self.closed = False
         self.open_requested = False
-        """The open frame carries the client ID, so it can be delayed until the connection is first used."""
+        """Whether the open frame has been sent, or is to be sent as soon as a broker is reached.
+
+        The frame carries the client ID, so it can be held back until first use to let the application set that ID.
+        """
         self.authenticated: Future[None] = StepFuture()
         """Completes after the protocol header exchange and SASL, if any."""
         self.opened: Future[None] = StepFuture()
@@ -112,7 +115,7 @@ class ClientConnection:
         """Completes when the application closes the connection, which ends the delay between reconnect attempts."""
         self.connect_request: ConnectRequest | None = None
         self.interruption: Interrupted | None = None
-        """The connection loss that ended the current engine."""
+        """The error that ended the current engine's connection, or None once a reconnect has started a new engine."""
 
         self.calls: CallbackQueue = []
         self.exception_listener: Callable[[JMSError], Any] | None = None
@@ -126,7 +129,10 @@ class ClientConnection:
         self.subscriptions = SubscriptionRegistry(self.connection_session)
         self.cbs: CbsClient | None = None
         self.needs_credit: set[ClientConsumer] = set()
-        """Consumers to replenish after the current events, when every delivery that used credit is in its buffer."""
+        """Consumers whose credit `process` tops up once it has handled all events.
+
+        Doing so earlier would grant too much, because deliveries that have used credit may not be in the buffer yet.
+        """
         self._current_events: list[tuple[Any, ...]] = []
         self._name_counter = 0
 
@@ -137,7 +143,10 @@ class ClientConnection:
 
     @property
     def is_direct(self) -> bool:
-        """Whether the peer is the broker itself. A router can forward to any broker, so its profile proves nothing."""
+        """Whether the peer is a broker rather than a router.
+
+        A router can forward to any product, so its profile does not describe the broker that handles the messages.
+        """
         remote = self.engine.remote
         return remote is not None and "router-id" not in (remote.properties or {})
 
@@ -172,7 +181,7 @@ class ClientConnection:
         if not engine.throttled:
             return engine.take_output()
         data = engine.take_output()
-        self.process()  # Taking output lets throttled transfers proceed, which can produce events.
+        self.process()  # Transfers that were waiting for room in the output can now proceed, which can produce events.
         return data
 
     @property
@@ -274,7 +283,8 @@ class ClientConnection:
         context = f"connection to {self.peer} failed"
         failure = error_from_peer(context, error, "connection", ConnectionLostError)
         if not isinstance(failure, JMSSecurityError):
-            # Ignore the condition: an idle timeout has amqp:resource-limit-exceeded, but is a lost connection.
+            # Do not choose the class by the AMQP condition: an idle timeout has amqp:resource-limit-exceeded, but is a
+            # lost connection.
             failure = typed_error(ConnectionLostError, context, error, "connection")
             failure.description = None
         self.on_disconnected(failure)
@@ -329,7 +339,7 @@ class ClientConnection:
         """Pass an error to the exception listener, or log it if there is none. `warning` is logged in either case.
 
         Use this only if no blocked application call will raise the error (JMS 3.1, 6.1.7). A pending `close` or
-        asynchronous send never raises it.
+        asynchronous send does not count as such a call.
         """
         if warning is not None:
             _log.warning("%s", warning)
@@ -385,7 +395,10 @@ class ClientConnection:
             self.report(error)
 
     def _fail_sends_in_unhandled_events(self, error: JMSError) -> None:
-        """Fail the sends that the engine has already forgotten, but that an interrupted `process` did not resolve."""
+        """Fail the sends whose dispositions were left unhandled when an exception stopped `process`.
+
+        The engine no longer lists these deliveries, so `ClientSession.fail` does not find them.
+        """
         for event in self._current_events:
             if event[0] == events.DISPOSED:
                 _, session, deliveries, *_ = event
@@ -398,7 +411,10 @@ class ClientConnection:
         return handshake.timeout_error(self.peer, self.options.connect_timeout, stage, cause)
 
     def interrupt(self, cause: JMSError) -> None:
-        """Drop all broker-side state after a connection loss or a failed reconnect attempt (see `recovery`)."""
+        """Drop all links, deliveries and transactions after a connection loss or a failed reconnect attempt.
+
+        The `recovery` module describes what happens to each of them.
+        """
         was_online = not self.offline
         if was_online:
             self._go_offline(cause)
@@ -424,7 +440,10 @@ class ClientConnection:
             self.emit(event)
 
     def start_failover(self, send_open: bool) -> None:
-        """Let `reconnect` establish the first connection. Without `send_open`, it stops after SASL."""
+        """Mark a new connection as offline, so that the driver runs `reconnect` to reach the first broker.
+
+        If `send_open` is false, `reconnect` stops after SASL, and `open` sends the open frame later.
+        """
         self.open_requested = send_open
         self.engine.close()
         self.engine.take_output()
@@ -519,7 +538,7 @@ class ClientConnection:
         self.check()
 
     def prepare_start(self) -> Procedure[None]:
-        """Open the connection. One that has been open before can be started during an outage, without waiting."""
+        """Open the connection before `start`. If it has been open before and is now reconnecting, return at once."""
         self.check()
         if not self.offline or self.remote is None:
             yield from self.open()
@@ -591,7 +610,11 @@ class ClientConnection:
                 session.sends.wake_finished_waiters()
 
     def abort_close(self, error: JMSError) -> None:
-        """Fail the pending sends of the remaining sessions, after `error` has ended a close that the caller raises."""
+        """Fail the connection because closing one of its sessions raised `error`.
+
+        This fails the pending sends of the remaining sessions. The caller raises `error` to the application, so the
+        exception listener is not notified.
+        """
         self._failure_raised_by_call = True
         self.fail(
             wrap_error(ConnectionLostError, f"the connection did not close cleanly: {error}", error, "connection")

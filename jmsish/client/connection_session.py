@@ -15,7 +15,7 @@ from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError
 
 
 class ConnectionSession:
-    """A session that begins on first use, and again if the broker has ended it."""
+    """An internal AMQP session that is begun on first use. If the broker ends it, the next use begins another."""
 
     def __init__(self, connection: ConnectionContext, on_failed: Callable[[], None]) -> None:
         self.connection = connection
@@ -114,7 +114,8 @@ class ControlLink:
             yield self.attached, self._session.connection.request_deadline()
         except BaseException:
             if self.link.attached:
-                # Delete a node that a sender created, but keep a subscription that a receiver only looked up.
+                # A sending link creates a temporary node, which closing deletes. A receiving link only looks up a
+                # subscription, which must survive, so it is detached without closing.
                 self.link.detach(closed=self.link.is_sender)
             raise
 

@@ -3,9 +3,12 @@
 A delivery waits in the buffer until the application receives it. From then on, the session's delivery tracker owns it.
 A delivery that is never received is released, which leaves its delivery count unchanged.
 
-Consumers that share a session and a queue are siblings. They get credit only on demand, so that an idle consumer does
-not hold messages that its sibling is waiting for. Their window starts at one, doubles whenever the application empties
-the buffer, and returns to one when unread messages are released.
+Consumers that share a session and a queue are *siblings*. They get credit only on demand, so that an idle consumer does
+not hold messages that its sibling is waiting for. A sibling's credit window (the most messages that may be buffered or
+in flight) starts at one, doubles whenever the application empties the buffer, and returns to one when unread messages
+are released.
+
+To *requeue* is to drain the link and then return messages to the broker; see `ClientSession.requeue`.
 """
 
 from __future__ import annotations
@@ -48,13 +51,15 @@ if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
 
 ReadBody = Callable[[Delivery], object]
-"""Reads the body before a message counts as delivered, and raises if the body has the wrong type."""
+"""A function that reads a message's body before the message counts as delivered, and raises if its type is wrong."""
 
 ACKS_PER_PREFETCHED_MESSAGE = 4
-"""On a broker that counts releases, a consumer earns one message of prefetch for this many acknowledgements.
+"""Acknowledgements needed to raise a consumer's prefetch by one, on a broker that counts releases as failures.
 
-Every consumer that releases a message has then moved it at least five times closer to the head of the queue. A message
-is released only a few times, however short-lived the consumers are, and not repeatedly behind a poison message.
+On such a broker (RabbitMQ 4), an unread message could reach its delivery limit just by being prefetched and released by
+a series of short-lived consumers. Prefetch therefore starts at zero and grows as messages are acknowledged. A consumer
+that releases an unread message has then consumed at least four fifths of the messages that were ahead of it, so the
+message reaches the head of the queue after only a few releases.
 """
 
 _MODES_WITHOUT_ACKNOWLEDGE = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE)
@@ -94,7 +99,10 @@ class ClientConsumer:
         self.restoring = False
         """The link existed before a reconnect and is being attached again."""
         self.link_replaced = False
-        """The link was replaced after the last drain started, so that drain does not cover the buffer."""
+        """Whether a reconnect or reattach has replaced the link since the last drain started.
+
+        If so, the buffer holds messages from the new link, which has not been drained.
+        """
         self.reconnect_waiter = ReconnectWaiter("consumer")
         self._reattach_policy = ReattachPolicy(connection)
 
@@ -106,18 +114,21 @@ class ClientConsumer:
         self._sorts_by_priority = connection.options.local_priority and not browsing
         self._sibling_window = 1
         self._has_demand = False
-        """A receive found the buffer empty."""
+        """Whether a receive has found the buffer empty. A sibling or a consumer without prefetch then gets credit."""
         self.waiter: Future[None] | None = None
         self.listening = False
 
         self._delivered_count = 0
         self.unsettled = 0
-        """The number of delivered but unsettled messages. They keep the link attached after a close."""
+        """The number of messages given to the application but not yet settled.
+
+        A closed consumer keeps its link attached until this is zero.
+        """
         self.in_transaction = False
         self.failure_streak: tuple[int, int] | None = None
         """The hash of the message that the listener last failed on, and the number of consecutive failures."""
         self._returned: rabbitmq.FailureCounter | None = None
-        """Failed messages that went back to RabbitMQ. They move to the front of the buffer when they arrive again."""
+        """Failure counts of messages returned to RabbitMQ. If one arrives again, it goes first in the buffer."""
         self._browsed: set[int] | None = set() if browsing and connection.failover is not None else None
         """Hashes of browsed messages, which the browser skips when it starts again after a reconnect."""
 
@@ -132,7 +143,10 @@ class ClientConsumer:
         """Set the destination. It changes when a reconnect renames a temporary destination."""
         self.destination = destination
         self.source_key: Hashable = self.subscription or (self if destination.is_topic else destination)
-        """Identifies the queue at the broker. A topic consumer has its own, unless it uses a named subscription."""
+        """Identifies the broker queue that this consumer reads. Siblings have equal keys.
+
+        A topic consumer has a queue of its own, unless it uses a named subscription.
+        """
 
     @property
     def label(self) -> str:
@@ -146,7 +160,7 @@ class ClientConsumer:
 
     @property
     def has_waiting_call(self) -> bool:
-        """Whether a call other than a close is waiting for the attach, a message or a drain."""
+        """Whether an application call other than `close` is waiting for the attach, a message or a drain."""
         if self.closing:
             return False
         return not self.attached.done() or self.waiter is not None or self.drain.future is not None
@@ -196,7 +210,8 @@ class ClientConsumer:
             if subscription.shared and profile.share_names is not None:
                 name = profile.share_names.format(name=subscription.name, topic=self.destination.name)
             if subscription.shared and not connection.offers(links.SHARED_SUBSCRIPTIONS):
-                capabilities = (links.SHARED_SUBSCRIPTIONS,)  # The broker may still offer it on the link.
+                # The broker did not offer this on the connection, but may still offer it on the link.
+                capabilities = (links.SHARED_SUBSCRIPTIONS,)
         filters = links.jms_filters(self.selector, self.no_local)
         if profile.name == "rabbitmq" and options.rabbitmq_stream_offset != "next":
             filters[rabbitmq.STREAM_OFFSET_FILTER] = Described(
@@ -276,7 +291,10 @@ class ClientConsumer:
         return prefetch
 
     def replenish(self) -> None:
-        """Grant credit once a quarter of the window is free, which keeps flow frames rare."""
+        """Top up the link's credit to fill `credit_window`.
+
+        To keep flow frames rare, this does nothing until a quarter of the window is free.
+        """
         link = self.link
         if link is None:
             return
@@ -305,7 +323,7 @@ class ClientConsumer:
         return self.drain.start(self.link)
 
     def start_requeue(self) -> Future[None]:
-        """Start the drain that precedes a requeue, and discard the unread bodies that are still arriving."""
+        """Start the drain that precedes a requeue. If an unread message is still streaming in, discard its body."""
         self.drain.precedes_requeue = True
         arriving = None if self.link is None else self.link.current
         if arriving is not None and arriving in self.buffer:
@@ -405,7 +423,7 @@ class ClientConsumer:
         return None
 
     def receive_now(self) -> Delivery | None:
-        """Deliver a buffered message without waiting. Return None if the caller must run `receive`."""
+        """Deliver a buffered message now. Return None if that is not possible; the caller must then run `receive`."""
         session = self.session
         if not self.buffer or not session.connection.started or self.failure is not None:
             return None
@@ -440,6 +458,7 @@ class ClientConsumer:
         """Wait for the next message and deliver it.
 
         Return None if the deadline passes or the consumer closes, or if `wait` is false and the broker has no message.
+        `read`, if given, is called on the message before it counts as delivered.
         """
         session, connection = self.session, self.session.connection
         # Testing `is_ready` first, here and in the loop, avoids creating a generator in the usual case.
@@ -471,7 +490,10 @@ class ClientConsumer:
                 raise self.failure
 
     def _wait_ready(self, deadline: float | None, wait: bool) -> Procedure[bool]:
-        """Wait for a transaction and, before polling, for the connection. Return False on timeout or close.
+        """Wait until the session can receive. Return False if `deadline` passes or the consumer closes.
+
+        A transacted session needs a declared transaction. If `wait` is false, the connection must also be online,
+        because the caller may have to poll the broker.
 
         During an outage, a blocking receive waits until its own deadline rather than for `request_timeout`.
         """
@@ -521,7 +543,11 @@ class ClientConsumer:
             yield from self.session.requeue(idle, self.session.connection.request_deadline())
 
     def _poll(self, read: ReadBody | None) -> Procedure[Delivery | None]:
-        """Drain the link, so that no available message is missed. Repeat while only expired messages arrive."""
+        """Return a message if the broker has one now, otherwise None.
+
+        Draining the link makes the broker send what it has. The drain is repeated if every message that arrived had to
+        be discarded, for example because it had expired.
+        """
         connection = self.session.connection
         try:
             while True:
@@ -552,7 +578,7 @@ class ClientConsumer:
             self.replenish()
 
     def browse(self) -> Procedure[Delivery | None]:
-        """Return the next message, or None at the end of the queue. This also works on a stopped connection.
+        """Return a browser's next message, or None at the end of the queue. This also works on a stopped connection.
 
         A link failure is raised, so that a partial listing is not mistaken for the whole queue.
         """
@@ -607,10 +633,11 @@ class ClientConsumer:
         return not self.closing and delivery.link is self.link and delivery.stream is None
 
     def redeliver_keeping_buffer(self, delivery: Delivery, failed_alone: bool) -> Procedure[None]:
-        """Redeliver a message without releasing the buffer, for a broker that counts releases (RabbitMQ 4).
+        """Redeliver a failed message without releasing the unread ones, which RabbitMQ 4 would count as failures.
 
-        A message that failed alone goes back to the broker, so that the queue's delivery limit and dead-lettering
-        apply. A batch is redelivered locally, because the broker would delete its good messages along with a bad one.
+        `failed_alone` means that it is the only message being redelivered. It then goes back to the broker, so that the
+        queue's delivery limit and dead-lettering apply. If several failed together, they go back into the local buffer
+        instead: one bad message would otherwise take the good ones over the delivery limit with it.
         """
         self._delivered_count -= 1
         link, tracker = delivery.link, self.session.deliveries
@@ -688,7 +715,9 @@ class ClientConsumer:
         connection, prefetched = self.session.connection, len(self.buffer)
         self._drop_unread()
         self.link_replaced = True
-        complete(self.drain.future)  # Do not end the drain: the new link gets credit after the requeue has finished.
+        # Resume the call that waits for the drain, but do not call `drain.end`: the new link must get no credit until a
+        # requeue in progress has finished.
+        complete(self.drain.future)
         self.wake_receiver()
         if self.attached.done():
             self.attached = StepFuture()

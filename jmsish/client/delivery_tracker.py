@@ -84,7 +84,7 @@ class DeliveryTracker:
         self.in_listener: Delivery | None = None
         """The delivery to acknowledge when the running listener returns."""
         self.deferred: dict[Delivery, DeliveryState] = {}
-        """Outcomes that wait for the last frame of a streamed delivery."""
+        """Outcomes that cannot be sent yet, because the delivery is streamed and its last frame has not arrived."""
         self._deferred_sent: Future[None] | None = None
 
     @property
@@ -93,7 +93,10 @@ class DeliveryTracker:
         return len(self.delivered) + len(self.lazy) + (self.in_listener is not None)
 
     def arrival_order(self, delivery: Delivery) -> int:
-        """Return a sort key. Delivery IDs ascend across all links of a session, and wrap (Part 2, 2.6.12)."""
+        """Return a key that sorts deliveries by arrival.
+
+        Delivery IDs ascend across all links of a session, and wrap around at 32 bits (Part 2, 2.6.12).
+        """
         return (delivery.id - self.session.engine_session.first_incoming_id) & 0xFFFFFFFF
 
     # Delivering
@@ -124,7 +127,8 @@ class DeliveryTracker:
                 self._discard(consumer, delivery, _REDELIVERY_OUTCOMES[connection.options.redelivery_outcome])
                 return False
             if self._is_rabbitmq and not header.delivery_count and rabbitmq.was_acquired_before(delivery.payload):
-                # Flag it as redelivered only after the limit check: it may merely have been prefetched.
+                # RabbitMQ has sent this message before, so flag it as redelivered. Do so only after the
+                # `max_redeliveries` check, because the earlier consumer may only have prefetched it.
                 received, _ = self._decode(delivery, rabbitmq.with_delivery_count(delivery.payload, 1))
             delivery.context = decode_message(received, consumer.destination, connection.prefixes, now)
         except (DecodeError, MessageFormatError) as error:
@@ -143,7 +147,7 @@ class DeliveryTracker:
         consumer.replenish()
 
     def _decode(self, delivery: Delivery, payload: bytes) -> tuple[ReceivedMessage, int | None]:
-        """Return the message and its expiry time, without using the consumer's cache."""
+        """Return the message and its absolute expiry time, if any. This bypasses `consumer.reader` and its cache."""
         if delivery.stream is None:
             message = ReceivedMessage(payload)
         else:
@@ -219,7 +223,11 @@ class DeliveryTracker:
     # Settling
 
     def send_outcome(self, delivery: Delivery, outcome: DeliveryState) -> None:
-        """Send a settled disposition, in a form that the broker understands."""
+        """Settle a delivery with `outcome`, or with a substitute if this broker does not support that outcome.
+
+        For a streamed delivery, the rest of the body is discarded, and the outcome may be deferred until its last
+        frame.
+        """
         if delivery.stream is not None:
             self.discard_body(delivery)
         engine_session = self.session.engine_session
@@ -246,7 +254,10 @@ class DeliveryTracker:
             connection.report(JMSError(text, scope="delivery"))
 
     def settle(self, delivery: Delivery, outcome: DeliveryState) -> None:
-        """Settle a delivered message. Detach its consumer if that is closed and has no other unsettled messages."""
+        """Settle a message that the application has received, and remove it from its consumer's `unsettled` count.
+
+        A closed consumer is detached once it has no unsettled messages.
+        """
         if delivery.link.session is not self.session.engine_session:
             return  # It arrived before a reconnect, so the broker has already requeued it.
         self.send_outcome(delivery, outcome)
@@ -324,7 +335,10 @@ class DeliveryTracker:
         self._remove_deferred(delivery)
 
     def on_link_ended(self, consumer: ClientConsumer) -> None:
-        """Drop a consumer's deferred outcome. A transaction that needed it can no longer be committed."""
+        """Drop the deferred outcomes of a consumer whose link has ended.
+
+        If one was an acknowledgement in the open transaction, that transaction can no longer be committed.
+        """
         controller = self.session.controller
         for delivery, outcome in list(self.deferred.items()):
             if delivery.link.context is consumer:
@@ -367,7 +381,10 @@ class DeliveryTracker:
         return deliveries
 
     def return_to_broker(self, consumers: Iterable[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
-        """Return `failed` and the consumers' unread messages in arrival order. Only `failed` count as delivered."""
+        """Send the `failed` deliveries and the consumers' unread messages back to the broker, in arrival order.
+
+        Failed deliveries get the modified outcome, which raises their delivery count. Unread messages are released.
+        """
         failed_set = set(failed)
         unread = [
             delivery for consumer in consumers if not consumer.link_replaced for delivery in consumer.take_unread()

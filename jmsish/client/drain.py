@@ -19,10 +19,11 @@ RETRY_SECONDS = 0.25
 """The delay before an unanswered drain is repeated. It doubles each time, and is well above a typical round trip."""
 
 LATE_RESPONSE_SECONDS = 0.01
-"""How long to wait, with ordinary credit, for a stale drain response to pass.
+"""How long a consumer waits for a message after an empty drain that may have been ended by a stale response.
 
-Artemis responds even to a drain whose credit was used up. If that response overlaps the next drain, the next drain
-returns nothing although messages are available, and a third can be affected in turn. Ordinary credit is not affected.
+Artemis responds even to a drain whose credit was used up by messages. If that late response overlaps the next drain,
+the next drain returns nothing although messages are available, and a third can be affected in turn. Credit granted
+without the drain flag is not affected, so the consumer grants such credit during this wait.
 """
 
 
@@ -38,7 +39,9 @@ class LinkDrain:
         """The last drain completed because messages used up the credit, without a response from the broker."""
         self.precedes_requeue = False
         """The consumer's unread messages will be released when the drain completes."""
-        self._stalled: Delivery | None = None  # The drain is repeated after this discarded delivery.
+        # A streamed delivery that is being discarded, and that got extra credit so that the broker would finish it. The
+        # drain is requested again once it is complete.
+        self._stalled: Delivery | None = None
 
     def start(self, link: Link | None) -> Future[None]:
         """Request a drain. It completes immediately if nothing can be in flight."""
@@ -60,7 +63,11 @@ class LinkDrain:
             link.flow(0, echo=True)
 
     def wait(self, future: Future[None], deadline: float | None) -> Procedure[None]:
-        """Wait for a drain, repeating the request because Artemis can ignore one that closely follows new credit."""
+        """Wait for `future`, the result of `start`, until `deadline`.
+
+        The request is repeated at growing intervals, because Artemis can ignore a drain that closely follows new
+        credit.
+        """
         link, delay = self._link, RETRY_SECONDS
         while link is not None and not future.done():
             retry_at = self._connection.now + delay
@@ -86,7 +93,7 @@ class LinkDrain:
                 link.session.set_waiting(False)
 
     def fetch_withheld(self, deadline: float | None) -> Procedure[None]:
-        """Repeat a completed drain with one credit, if Artemis may have withheld a message.
+        """On Artemis, drain again with one credit, to fetch a message that the completed drain may have left behind.
 
         Artemis can respond to a drain after it has assigned a large message to the link, but before the first frame.
         It sends that message when it next gets credit, ahead of any that were requeued in the meantime.
@@ -109,7 +116,9 @@ class LinkDrain:
             if link.credit > 0:
                 return
             if link.remote_credit != 0 and not self._connection.profile.has(DRAIN):
-                return  # The broker has not confirmed the withdrawal, so messages may still be in flight.
+                # Without drain support, `_request` withdraws the credit instead. Until the broker confirms that,
+                # messages may still be in flight.
+                return
             if _has_partial_delivery(link):
                 link.flow(1, drain=True)  # Artemis can respond mid-delivery, and sends the rest only for new credit.
                 return
@@ -119,7 +128,10 @@ class LinkDrain:
         complete(self.future)
 
     def _discarded_size(self, link: Link) -> int | None:
-        """Return the bytes received so far of a discarded body that must arrive in full, or None if there is none."""
+        """Return how many bytes have arrived of a discarded streamed message that the drain must wait for.
+
+        Return None if no such message is arriving, or if the broker allows it to be settled before its last frame.
+        """
         delivery = link.current
         if delivery is None or delivery.stream is None or not delivery.stream.dropped:
             return None
@@ -137,10 +149,10 @@ class LinkDrain:
 
 
 def allows_early_settlement(connection: ConnectionContext) -> bool:
-    """Return whether a delivery can be settled before its last frame."""
+    """Return whether the broker allows a delivery to be settled before its last frame has arrived."""
     return connection.profile.allows_early_settlement and connection.is_direct
 
 
 def _has_partial_delivery(link: Link) -> bool:
-    """Return whether a delivery is partly received. A streamed delivery counts as received."""
+    """Return whether a delivery is partly received. One that is being streamed to the consumer does not count."""
     return link.current is not None and link.current.stream is None

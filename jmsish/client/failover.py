@@ -1,7 +1,7 @@
 """The failover policy: which broker to connect to next, and when.
 
-An outage starts with a connection loss or with the first connect. One attempt tries every broker once, starting
-after the last one tried. The delay between attempts grows by the back-off multiplier.
+An outage starts with a connection loss or with the first connect. One *attempt*, also called a pass, tries every broker
+once, starting after the last one tried. The delay between attempts grows by the back-off multiplier.
 
 A broker that rejects the credentials is skipped for the rest of the outage, to avoid locking the account. The policy
 gives up when every broker has rejected them or the attempts run out.
@@ -42,7 +42,7 @@ MAX_REDIRECTS = 8
 """Limits consecutive redirects, because two brokers may redirect to each other."""
 
 MIN_UPTIME_SECONDS = 1.0
-"""A connection that lasted less than this is retried after `reconnect_delay`, even if the initial delay is shorter."""
+"""If a connection is lost sooner than this, the first reconnect attempt waits at least `reconnect_delay`."""
 
 
 class FailoverPolicy:
@@ -100,7 +100,8 @@ class FailoverPolicy:
         level = logging.DEBUG if url in self._causes else logging.WARNING  # Warn once per broker and outage.
         _log.log(level, "could not connect to %s: %s", url, error)
         self._causes[url] = error
-        # An error without a scope is local, such as a failing token callback, and is worth retrying.
+        # Skip only a broker that itself rejected the credentials. An error without a scope was raised in this process,
+        # for example by a token callback, and is worth retrying.
         if isinstance(error, JMSSecurityError) and error.scope is not None:
             self._refused[url] = error
         if isinstance(error, InvalidClientIDError) and not self.has_connected:
@@ -196,7 +197,7 @@ class FailoverPolicy:
         self._transition("gave up")
 
     def _follow_redirect(self, error: JMSError) -> bool:
-        """Put the target of a valid redirect first, and return whether there was one."""
+        """If `error` is a valid redirect, make its target the next broker to try. Return whether it was one."""
         if error.condition != REDIRECT or self._redirects >= MAX_REDIRECTS:
             return False
         target = self._parse_target(error.info)

@@ -15,7 +15,7 @@ _RABBITMQ_PROFILES = ("rabbitmq", "rabbitmq-3")
 
 
 def send_open(engine: Engine, options: ConnectionOptions) -> None:
-    """Write the open frame.
+    """Write the open frame. If the broker appears to be RabbitMQ, add the prefix that it needs to the virtual host.
 
     Raises:
         InvalidClientIDError: The client ID and host name do not fit into the first frame.
@@ -34,7 +34,11 @@ def send_open(engine: Engine, options: ConnectionOptions) -> None:
 
 
 def virtual_host_error(vhost: str | None, hostname: str | None, profile: Profile) -> ConnectionLostError | None:
-    """Return an error if `send_open` guessed the wrong broker, which may then be using its default virtual host."""
+    """Return an error if `send_open` guessed wrongly whether the broker is RabbitMQ, otherwise None.
+
+    Only RabbitMQ expects the ``vhost:`` prefix in `hostname`. After a wrong guess, the broker may have ignored the
+    requested virtual host and selected its default one.
+    """
     if not vhost or vhost == "/" or vhost.startswith(VHOST_PREFIX):
         return None
     was_prefixed = hostname == VHOST_PREFIX + vhost
@@ -53,7 +57,10 @@ def select_profile(options: ConnectionOptions, remote: Open, hostname: str | Non
 
 
 def select_prefixes(options: ConnectionOptions, remote: Open, profile: Profile) -> Prefixes:
-    """Return the address prefixes. Options take precedence over the open frame, and that over the profile."""
+    """Return the address prefixes for queues and topics.
+
+    Each comes from the connection options if set, otherwise from the broker's open frame, otherwise from the profile.
+    """
     properties = remote.properties or {}
     queue, topic = options.queue_prefix, options.topic_prefix
     if queue is None:

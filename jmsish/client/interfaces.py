@@ -1,4 +1,4 @@
-"""The view of a connection that its components use."""
+"""The part of `ClientConnection` that helper classes such as `LinkDrain` and `SendTracker` may use."""
 
 from __future__ import annotations
 

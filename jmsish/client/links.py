@@ -81,13 +81,13 @@ def producer_target(profile: Profile, destination: Destination | None, address: 
 
 
 def _queue_durability(profile: Profile, destination: Destination) -> int:
-    """Request a durable terminus from brokers that would otherwise create a transient queue."""
+    """Return the terminus durability to request: durable only if the broker would otherwise make a queue transient."""
     is_named_queue = not (destination.is_topic or destination.is_temporary)
     return CONFIGURATION if profile.asks_durability and is_named_queue else 0
 
 
 def find_unmet_request(link: Link) -> str | None:
-    """Describe a filter or capability that a consumer requested and the broker's attach does not confirm.
+    """Return an error text if the broker's attach does not confirm a requested filter or capability, otherwise None.
 
     The broker must list the filters actually in place (Part 3, 3.5.3). Without this check, a consumer could receive
     messages that its selector excludes.

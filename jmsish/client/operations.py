@@ -4,7 +4,8 @@ A procedure yields `(future, deadline)` pairs. The driver resumes it with the fu
 exception at the `yield`. The deadline is in seconds on the connection's monotonic clock, or None for no limit; when it
 passes, the driver raises `OperationTimeoutError` at the `yield`.
 
-Each step has exclusive access to the connection. Any state may change between steps.
+A *step* is the code that runs between two yields. Each step has exclusive access to the connection. Any state may
+change between steps.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ T = TypeVar("T")
 Procedure = Generator[tuple[Future[Any], float | None], Any, T]
 
 CallbackQueue = list[tuple[Callable[..., Any], tuple[Any, ...]]]
-"""Functions and their arguments. The driver calls them with no lock held, because they run application code."""
+"""Pending callbacks with their arguments. The driver calls them with no lock held, as they run application code."""
 
 
 class StepFuture(Future[T]):
@@ -92,7 +93,10 @@ class StepFuture(Future[T]):
 
 
 class Interrupted(ConnectionLostError):
-    """A request was lost with a connection that is reconnecting, and may be retried. `__cause__` is the failure."""
+    """The connection was lost during a request and is reconnecting, so the request may be retried.
+
+    `__cause__` is the error that ended the connection.
+    """
 
 
 class ReconnectWaiter:
@@ -118,7 +122,10 @@ class ReconnectWaiter:
 
 
 def close_quietly(close: Procedure[None], has_failed: Callable[[], bool]) -> Procedure[None]:
-    """Run a close procedure. Ignore errors after a failure, because the broker then frees everything itself."""
+    """Run a close procedure, and suppress its `JMSError` if `has_failed()` is true.
+
+    The broker frees everything itself once a session or connection has failed, so the close has nothing left to do.
+    """
     try:
         yield from close
     except JMSError:

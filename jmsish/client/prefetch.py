@@ -9,11 +9,11 @@ INITIAL_SIZE_ESTIMATE = 1 << 20
 
 
 class ByteBudget:
-    """Estimates how many messages fit into a consumer's byte budget.
+    """Estimates how many messages fit into a consumer's `prefetch_bytes`, and keeps the result in `max_messages`.
 
-    AMQP credit counts messages, and brokers do not reliably honour its withdrawal. The estimate therefore starts high,
-    rises immediately after a large message and decays gradually. Credit that was granted while messages were small can
-    still be used for large ones.
+    AMQP credit counts messages, and brokers do not reliably honour its withdrawal. The estimated message size therefore
+    starts high, rises immediately after a large message and decays gradually. The budget can still be exceeded, because
+    credit granted while messages were small can be used for large ones.
     """
 
     def __init__(self, max_bytes: int | None, prefetch: int) -> None:
@@ -22,7 +22,7 @@ class ByteBudget:
         self._size_estimate = 0
         self.max_messages = 0
         self.threshold = 0
-        """Messages up to this size need not be recorded, so small messages cost one comparison each."""
+        """The caller passes only messages larger than this many bytes to `record`, which keeps small messages cheap."""
         self.record(INITIAL_SIZE_ESTIMATE)
 
     @property

@@ -54,7 +54,7 @@ class ClientProducer:
         """Resumes a send that is waiting for credit or for the session window."""
         self.completions: deque[Completion] = deque()
         self.sequence_number = 0
-        """The sequence number in the most recent message ID."""
+        """A counter that is incremented for each message ID that this producer generates, and forms part of that ID."""
         self.blocking_modes: tuple[DeliveryMode, ...] = ()
         """The delivery modes for which a send waits for the broker's outcome."""
         if connection.options.force_sync_send:
@@ -64,15 +64,18 @@ class ClientProducer:
         self._converts_bodies = False
 
         self.has_own_link = True
-        """False for an anonymous producer if the broker has no anonymous relay. It then sends through delegates."""
+        """False for an anonymous producer if the broker does not offer ANONYMOUS-RELAY.
+
+        Such a producer sends through *delegates*: internal producers, one for each destination.
+        """
         self._delegates: dict[Destination, ClientProducer] = {}  # Least recently used first.
 
         self.restoring = False
         """The link existed before a reconnect and is being attached again."""
         self.resend_queue: deque[tuple[bytes, SendContext]] = deque()
-        """Sends that a connection loss interrupted."""
+        """The sends that a connection loss interrupted, kept to be sent again on the new link."""
         self._resend_link: Link | None = None
-        """Holds the new link until `resend_queue` is empty, so that later sends cannot overtake."""
+        """The new link after a reconnect. It becomes `link` once `resend_queue` is empty, to keep sends in order."""
         self._reattach_policy = ReattachPolicy(connection)
 
         self.closed = False
@@ -131,7 +134,10 @@ class ClientProducer:
     # Sending
 
     def post(self, payload: bytes, context: SendContext) -> bool:
-        """Send without waiting. Return False if the caller must run `send` to wait for credit or a transaction."""
+        """Send an encoded message without waiting. `context` receives the broker's outcome.
+
+        Return False if there is no link, credit or transaction yet. Nothing was sent, and the caller must run `send`.
+        """
         link = self.link
         session = self.session
         if link is None or self.closed:
@@ -241,7 +247,9 @@ class ClientProducer:
             self.attach_link()
             if self.has_own_link:
                 yield self.attached, connection.request_deadline()
-                yield from session.wait_online()  # The first send must not count as part of an orphaned transaction.
+                # If the connection was lost meanwhile, wait for the reconnect, so that the first send goes into a new
+                # transaction and not the lost one.
+                yield from session.wait_online()
         except BaseException:
             self.closed = True
             session.producers.remove(self)
@@ -250,7 +258,7 @@ class ClientProducer:
             raise
 
     def attach_link(self) -> None:
-        """Write the attach frame, unless the producer sends through delegates."""
+        """Write the attach frame, unless the producer needs no link of its own (see `has_own_link`)."""
         connection = self.session.connection
         self.has_own_link = self.destination is not None or connection.offers(links.ANONYMOUS_RELAY)
         if not self.has_own_link:
@@ -347,7 +355,10 @@ class ClientProducer:
         self.wake_sender()
 
     def queue_for_resend(self, delivery: Delivery) -> bool:
-        """Keep a message for the next link. Return False if it was streamed or transacted, or the producer closed."""
+        """Keep a send that a connection loss interrupted, to resend it after the reconnect.
+
+        Return False if it cannot be resent: it was streamed or transacted, or the producer is closed.
+        """
         if not delivery.payload or self.closed or self.session.controller is not None:
             return False
         self.resend_queue.append((delivery.payload, delivery.context))
@@ -368,7 +379,7 @@ class ClientProducer:
             self.link, self._resend_link = link, None
 
     def fail_resends(self, error: JMSError) -> None:
-        """Fail the sends that were waiting for a reconnect, and log those that have no caller or callback."""
+        """Fail the sends in `resend_queue`, and log the number of those that have no caller or callback to notify."""
         queue, self.resend_queue = self.resend_queue, deque()
         if unreported := sum(context is None for _, context in queue):
             _log.warning("%d non-persistent message(s) were not resent by the %s: %s", unreported, self.label, error)

@@ -15,10 +15,13 @@ from jmsish.codec.states import AmqpError
 REDIRECT = "amqp:link:redirect"
 
 MIN_IDLE_SECONDS = 1.0
-"""A link that is detached again sooner than this was probably not detached for being idle."""
+"""A link that is detached again within this many seconds was probably not detached for being idle."""
 
 MAX_RAPID_REATTACHES = 8
-"""A few such detaches in a row are tolerated, because a broker with a virtual clock can cause them."""
+"""The most consecutive detaches, each within `MIN_IDLE_SECONDS` of the last, after which a link is still reattached.
+
+A few are tolerated because advancing a test broker's virtual clock can cause real idle detaches in quick succession.
+"""
 
 MAX_REDIRECTS = 8
 
@@ -35,7 +38,11 @@ class ReattachPolicy:
         """The address that replaces the destination's after a redirect."""
 
     def should_reattach(self, error: AmqpError | None, was_attached: bool) -> bool:
-        """Record a detach, and return whether to attach the link again."""
+        """Record a detach, and return whether to attach the link again.
+
+        `was_attached` is false if the broker refused the attach, in which case only a redirect is followed. An
+        established link is reattached only after a forced detach, which is how brokers end idle links.
+        """
         if error is None:
             return False
         if was_attached:

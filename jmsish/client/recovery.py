@@ -16,7 +16,8 @@ all of that state in one step:
 No link, credit or buffer remains, so the fast paths for sending and receiving need not check for an outage.
 
 The driver then runs `ConnectionRecovery`. It restores temporary destinations and tokens first, and then each session's
-transaction, producers and consumers. Requests are pipelined. Another loss counts as a failed attempt.
+transaction, producers and consumers. The requests for all sessions are sent before any response is awaited. Losing the
+connection again during this counts as a failure to connect to that broker.
 """
 
 from __future__ import annotations
@@ -47,7 +48,10 @@ class ConnectRequest(StepFuture[None]):
         super().__init__()
         self.target = target
         self.started_at: float | None = None
-        """When the driver started to connect. Fetching a token beforehand does not count towards the timeout."""
+        """When the driver started to connect, in monotonic seconds.
+
+        `connect_timeout` counts from here, so it excludes the time spent fetching a token beforehand.
+        """
 
 
 class ConnectionRecovery:
@@ -183,7 +187,12 @@ class ConnectionRecovery:
                 yield owner, owner.attached
 
     def _on_refused(self, session: ClientSession, owner: LinkOwner | None, error: JMSError) -> None:
-        """Handle an object that the broker will not restore: retry, close only that link, or fail the connection."""
+        """Handle the broker's refusal to restore a producer or consumer, or the session itself if `owner` is None.
+
+        If our old connection may still hold the resource, raise so that the reconnect is retried. Otherwise fail only
+        the link if it uses a temporary destination or `close_links_that_fail_on_reconnect` is set, and else fail the
+        connection.
+        """
         connection = self._connection
         label = "a session" if owner is None else f"the {owner.label}"
         text = f"{connection.peer} did not restore {label} after the connection was lost: {error}"

@@ -38,7 +38,10 @@ class Completion:
         self.error: JMSError | None = None
 
     def enqueue(self, queue: deque[Completion]) -> None:
-        """Join a producer's pending completions. JMS requires callbacks in send order, even if outcomes are not."""
+        """Append this completion to a producer's pending ones.
+
+        JMS requires callbacks to run in send order, even if the outcomes arrive in another order.
+        """
         self.queue = queue
         queue.append(self)
 
@@ -89,7 +92,7 @@ class SendTracker:
             context.set_result(outcome)
 
     def wait_for_outcomes(self, link: Link) -> Procedure[None]:
-        """Wait, for up to `close_timeout`, until every send on `link` is resolved or abandoned."""
+        """Wait, for up to `close_timeout`, until every send on `link` has an outcome or no longer needs one."""
         if self._has_pending_sends(link):
             waiter: Future[None] = StepFuture()
             self._close_waiters[waiter] = link
@@ -102,7 +105,10 @@ class SendTracker:
                 del self._close_waiters[waiter]
 
     def wait_until_written(self, link: Link) -> Procedure[None]:
-        """Wait, for up to `close_timeout`, for queued pre-settled sends. No event reports their progress."""
+        """Wait, for up to `close_timeout`, until the engine has written the link's queued pre-settled sends.
+
+        This polls, because such sends get no outcome and no engine event reports that they were written.
+        """
         connection = self._connection
         deadline = connection.close_deadline()
         while connection.failure is None and any(delivery.settled for delivery in _queued_messages(link)):
@@ -150,12 +156,15 @@ class SendTracker:
 
 
 def _queued_messages(link: Link) -> Iterator[Delivery]:
-    """Yield the link's messages that wait for the session window, the socket or revoked credit."""
+    """Yield the link's messages that wait for the session window, for output space, or for credit that was revoked."""
     return (transfer.delivery for transfer in chain(link.session.backlog, link.held) if transfer.delivery.link is link)
 
 
 def unwritten_messages(session: EngineSession) -> list[Delivery]:
-    """Return the messages that were not fully written. A broker discards partial deliveries (Part 2, 2.6.14)."""
+    """Return the messages that were not fully written, and that the broker therefore cannot have stored.
+
+    A broker discards partial deliveries (Part 2, 2.6.14).
+    """
     deliveries = [delivery for link in session.links.values() for delivery in link.unsent]
     deliveries += [transfer.delivery for transfer in session.backlog]
     deliveries += [transfer.delivery for link in session.links.values() for transfer in link.held]

@@ -2,7 +2,11 @@
 
 Messages are requeued in three steps, which preserves their order. The session drains the affected consumers so that
 nothing is in flight, returns all messages in arrival order, and only then grants credit again. Recover, rollback and
-close all work this way. They differ in whether a disposition or a discharge returns the delivered messages.
+close all work this way. They differ in how the messages that the application has received go back: by a disposition, or
+by rolling back the transaction.
+
+A consumer's *source* is the broker queue that it reads, identified by its `source_key`. Consumers of one session that
+have the same source are *siblings*.
 """
 
 from __future__ import annotations
@@ -61,7 +65,7 @@ class ClientSession:
         self.consumers: list[ClientConsumer] = []
         self._consumers_by_source: dict[Hashable, list[ClientConsumer]] = {}  # Excludes browsers.
         self.shared_sources: dict[Hashable, None] = {}
-        """The sources that have more than one consumer."""
+        """The source keys that have more than one consumer in this session. The dict serves as an ordered set."""
         self.lingering: set[ClientConsumer] = set()
         """Closed consumers that stay attached until their delivered messages are settled."""
         self.detaching: set[LinkOwner] = set()
@@ -90,7 +94,8 @@ class ClientSession:
         """Use a new AMQP session, initially or after a reconnect."""
         self.engine_session = engine_session
         engine_session.context = self
-        # Streaming closes the window in the middle of a message, but Broker-J checks it only between messages.
+        # A streamed receive can close the session window in the middle of a message. Broker-J checks the window only
+        # between messages, so accept transfers beyond it.
         engine_session.allows_overrun = self.connection.options.stream_threshold is not None
         self.deliveries = DeliveryTracker(self)
 
@@ -110,7 +115,10 @@ class ClientSession:
 
     @property
     def has_waiting_call(self) -> bool:
-        """Whether a blocked call would raise a failure of this session. See `ClientConnection.report`."""
+        """Whether an application call is blocked on this session, and so would raise the error if the session failed.
+
+        If there is no such call, the error goes to the exception listener instead; see `ClientConnection.report`.
+        """
         if self.closing:
             return False
         return (
@@ -163,7 +171,8 @@ class ClientSession:
         yield from connection.authorise(consumer.address)
         siblings = self.siblings(consumer)
         if siblings:
-            self._register(consumer)  # This stops the siblings from prefetching again.
+            # Once they have a sibling, the other consumers do not refill their buffers after the requeue.
+            self._register(consumer)
             try:
                 yield from self.requeue(siblings, connection.request_deadline())
             finally:
@@ -177,7 +186,9 @@ class ClientSession:
         try:
             consumer.attach_link()
             yield consumer.attached, connection.request_deadline()
-            yield from self.wait_online()  # Later work must not count as part of an orphaned transaction.
+            # If the connection was lost meanwhile, wait for the reconnect, so that the application's next work goes
+            # into a new transaction and not the lost one.
+            yield from self.wait_online()
         except BaseException:
             yield from consumer.cancel_attach()
             raise
@@ -217,7 +228,10 @@ class ClientSession:
                 del self._consumers_by_source[consumer.source_key]
 
     def siblings(self, consumer: ClientConsumer) -> list[ClientConsumer]:
-        """Return the session's other consumers of the same queue, or none if `cancel_on_commit` is "never"."""
+        """Return the session's other consumers of the same queue.
+
+        The list is empty for a browser, and if the `cancel_on_commit` option is "never".
+        """
         if consumer.browsing or self.connection.options.cancel_on_commit == "never":
             return []
         return [other for other in self._consumers_by_source.get(consumer.source_key, ()) if other is not consumer]
@@ -278,7 +292,10 @@ class ClientSession:
         return ready
 
     def next_for_listener(self) -> tuple[ClientConsumer, Delivery] | None:
-        """Deliver the oldest buffered message among the consumers that have a listener."""
+        """Take the oldest buffered message among the consumers that have a listener, and mark it as delivered.
+
+        Return the consumer and the delivery, or None if no listener can run now. The caller runs the listener.
+        """
         if not self.connection.started or self.closing or self.failure is not None or self._awaits_transaction:
             return None
         while ready := self._ready_listeners():
@@ -296,7 +313,8 @@ class ClientSession:
     def listener_failed(self) -> Procedure[int]:
         """Redeliver the message that a listener raised on, in AUTO and DUPS_OK mode.
 
-        Return how many times in a row the message has failed. In other modes it stays delivered, and the result is 0.
+        Return how many times in a row the message has failed. In other modes the message is not redelivered, and the
+        result is 0.
         """
         try:
             delivery = self.deliveries.in_listener
@@ -320,7 +338,10 @@ class ClientSession:
     def requeue(
         self, consumers: list[ClientConsumer], deadline: float | None, failed: Sequence[Delivery] = ()
     ) -> Procedure[None]:
-        """Drain the consumers, then return their unread messages and `failed` to the broker."""
+        """Drain the consumers, then return their unread messages and the `failed` deliveries to the broker.
+
+        `failed` holds messages that the application has received. Only these have their delivery count raised.
+        """
         for delivery in failed:
             self.deliveries.discard_body(delivery)
         try:
@@ -334,7 +355,9 @@ class ClientSession:
         for drain, future in drains:
             yield from drain.wait(future, deadline)
         for consumer in consumers:
-            if not consumer.closing:  # A detach requeues a withheld message in order.
+            # A closing consumer can skip this: when its link detaches, Artemis requeues in order any message that it
+            # had assigned to the link but not yet sent.
+            if not consumer.closing:
                 yield from consumer.drain.fetch_withheld(deadline)
 
     def _finish_requeue(self, consumers: list[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
@@ -358,12 +381,13 @@ class ClientSession:
             yield from self.requeue(consumers, self.connection.request_deadline(), failed)
 
     def _redeliver_keeping_buffers(self, failed: list[Delivery]) -> Procedure[None]:
-        """Redeliver `failed` without releasing any unread message, for a broker that counts releases (RabbitMQ 4)."""
+        """Redeliver `failed` without releasing any unread message, which RabbitMQ 4 would count as a failure."""
         returned: list[Delivery] = []
         kept: list[Delivery] = []
         for delivery in failed:
             (kept if delivery.link.context.can_buffer_again(delivery) else returned).append(delivery)
-        # A quorum queue redelivers in the order of return, whereas each kept message goes to the front of a buffer.
+        # Both orders preserve the original sequence. A RabbitMQ quorum queue redelivers in the order in which messages
+        # are returned. Each kept message goes to the front of its buffer, so those are handled last to first.
         for delivery in (*returned, *reversed(kept)):
             consumer: ClientConsumer = delivery.link.context
             yield from consumer.redeliver_keeping_buffer(delivery, failed_alone=len(failed) == 1)
@@ -454,7 +478,11 @@ class ClientSession:
                 self._finish_requeue(consumers)
 
     def _finish_streamed_receives(self, controller: TransactionController) -> Procedure[None]:
-        """Discard the rest of the received messages that are still arriving, so that they join the transaction."""
+        """Wait for streamed messages that the application has received but whose bodies are still arriving.
+
+        They can be acknowledged in the transaction only after their last frame. The unread data is discarded. If the
+        wait times out, the transaction can no longer be committed.
+        """
         self.end_streamed_body()
         try:
             yield from self.deliveries.wait_for_deferred(self.connection.request_deadline())
@@ -498,7 +526,10 @@ class ClientSession:
             raise drain_timeout
 
     def _requeue_after_rollback(self, sources: Iterable[Hashable] = ()) -> Procedure[None]:
-        """Release the buffers for `sources`, or for all sources, so that rolled-back messages come first again."""
+        """Requeue the unread messages from `sources`, so that they do not overtake the rolled-back ones.
+
+        If `sources` is empty, this applies to all of the session's sources.
+        """
         consumers = self._consumers_of(sources or self._consumers_by_source)
         self._end_transaction()
         yield from self.requeue(consumers, self.connection.request_deadline(), self.deliveries.take_unacknowledged())
@@ -555,9 +586,10 @@ class ClientSession:
         self.wake_dispatcher()
 
     def on_interrupted(self, cause: JMSError, interruption: Interrupted, events: list[ConnectionEvent]) -> int:
-        """Drop all broker-side state before a reconnect (see `recovery`), and describe the losses in `events`.
+        """Drop the links, deliveries and transaction that were lost with the connection (see `recovery`).
 
-        Return the number of sends in flight that have no caller or callback to notify.
+        Append an event to `events` for a lost transaction and for lost deliveries. Return the number of sends in flight
+        that may have been lost and have no caller or callback to notify.
         """
         if self.streamed_body is not None:
             self.streamed_body.fail(cause)

@@ -34,11 +34,14 @@ class StreamedSend:
         self._session = producer.session
         self._context = context
         self._early_outcome: Future[Any] = StepFuture()
-        """Receives an outcome that precedes the last part. The send then raises instead of running its callback."""
+        """Completes if the broker settles the message before its last part is sent.
+
+        The next `put` then raises, and the send's completion callback is not run.
+        """
         self._size = 0
         self._buffered_parts: list[bytes] = []
         self.stream: OutgoingStream | None = None
-        """The open delivery, or None if the parts are buffered."""
+        """The delivery being streamed, or None if the parts are being collected in memory instead."""
 
     @property
     def max_part_size(self) -> int:
@@ -50,7 +53,7 @@ class StreamedSend:
         self._producer.check_size(size)
 
     def begin(self, size: int | None = None) -> Procedure[bool]:
-        """Wait for a transaction and for credit. Return False if the message belongs to a lost transaction.
+        """Wait for a transaction and for credit. Return False if the transaction was lost and nothing should be sent.
 
         Raises:
             OperationTimeoutError: No credit arrived within `send_timeout`.
@@ -108,7 +111,10 @@ class StreamedSend:
             self._context.enqueue(self._producer.completions)
 
     def wait(self) -> Procedure[None]:
-        """Wait, for up to `send_timeout`, until the most recent part has been written."""
+        """Wait, for up to `send_timeout`, until the most recent part has been written.
+
+        If the parts were collected in memory, send them now as one message.
+        """
         stream = self.stream
         if stream is None:
             yield from self._producer.send(self._join_parts(), self._context)

@@ -8,7 +8,8 @@ delivered, or when the message is settled or lost. Any remaining data is discard
 accept the message only then, so a connection loss in the middle of a body causes a redelivery.
 
 If a delivery is settled before its last frame, Artemis and ActiveMQ Classic never finish it, which blocks the link, and
-RabbitMQ ignores the outcome. The delivery tracker therefore defers the outcome, unless the broker is known to cope.
+RabbitMQ ignores the outcome. The delivery tracker therefore holds back the outcome until the last frame, unless the
+broker's profile has `allows_early_settlement`.
 """
 
 from __future__ import annotations
@@ -184,7 +185,7 @@ class StreamedBody:
         self._finish(IllegalStateError("the body was closed"))
 
     def invalidate(self) -> None:
-        """Stop streaming because the session is moving on."""
+        """Stop streaming because the session receives again, settles this message, ends a transaction or closes."""
         text = "the body is no longer available: read it before the next receive, commit, rollback or close"
         self._finish(IllegalStateError(text))
 

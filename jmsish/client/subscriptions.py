@@ -70,7 +70,10 @@ class SubscriptionRegistry:
         """The subscription name for each detach that the broker has not confirmed."""
 
     def _link_name(self, subscription: Subscription, number: int) -> str:
-        """Return the name that the JMS mapping gives to a subscription's link. `number` counts from 1."""
+        """Return the link name that the AMQP JMS mapping gives to a subscription's consumer.
+
+        `number` counts from 1, and distinguishes this connection's consumers of one shared subscription.
+        """
         name, is_global = subscription.name, self._connection.client_id is None
         if not subscription.shared:
             return name
@@ -94,11 +97,14 @@ class SubscriptionRegistry:
         """Detach the closed consumers that would conflict with a new one, and wait for the broker to confirm it."""
         for other in self._consumers(subscription.name, subscription.durable):
             if other.closed and not (subscription.shared and other.subscription == subscription):
-                other.detach()  # It is attached only for unsettled messages.
+                other.detach()  # It is closed, and stayed attached only because it has unsettled messages.
         yield from self._wait_for_detaches(subscription.name)
 
     def _wait_for_detaches(self, name: str) -> Procedure[None]:
-        """Wait until a name can be reused. Artemis never responds to an attach that arrives along with the detach."""
+        """Wait until the broker has confirmed every detach from the subscription `name`.
+
+        Artemis never responds to an attach that arrives together with the detach of a link with the same name.
+        """
         for detached in [future for future, other in self._pending_detaches.items() if other == name]:
             with suppress(JMSError):  # The request that follows reports a failed or unresponsive connection.
                 yield detached, self._connection.request_deadline()

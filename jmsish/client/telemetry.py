@@ -1,6 +1,7 @@
 """The hook through which `jmsish.otel` adds traces and metrics.
 
-An instrumented connection creates sessions of an instrumented subclass, so other connections have no overhead.
+An instrumented connection creates sessions of an instrumented subclass, so connections without telemetry have no
+overhead.
 """
 
 from __future__ import annotations

@@ -23,7 +23,8 @@ MAX_ALIASES = 16
 class TemporaryDestinations:
     """Creates and deletes the temporary destinations of one connection.
 
-    A reconnect recreates them under new names. The application's destination objects then act as aliases.
+    A reconnect recreates them under new names. The application's destination objects keep their old names, which
+    `current` translates to the new ones.
     """
 
     def __init__(

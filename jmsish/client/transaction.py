@@ -1,5 +1,8 @@
 """The transaction controller of a transacted session (AMQP 1.0 Part 4).
 
+The controller sends declare and discharge commands to the broker's coordinator over the *control link*. A transaction
+has *work* once a message has been sent or received in it.
+
 A transacted session always has a transaction. The first is declared when the session is created. Each later one is
 declared in the same write as the previous discharge, which saves a round trip. If the coordinator grants only one
 credit, as Broker-J does, the declare follows later.
@@ -11,8 +14,8 @@ credit, as Broker-J does, the declare follows later.
 The broker rolls back an open transaction when its control link closes (Part 4, 4.1), so the next commit must raise.
 
 A broker should fail the commit if it rejected a pre-settled send (Part 4, 4.4.4.1), but ActiveMQ Classic commits the
-rest, as does Artemis if an interceptor rejected it. Sends are therefore unsettled, and a commit waits for their
-outcomes, unless the broker is known to comply.
+rest, as does Artemis if an interceptor rejected it. Unless the broker is known to follow this rule, the client
+therefore sends unsettled, and a commit first waits for the outcomes.
 """
 
 from __future__ import annotations
@@ -72,7 +75,7 @@ class TransactionHost(Protocol):
 
 
 class _Summary(NamedTuple):
-    """The contents of a transaction, kept during its discharge in case the outcome is lost."""
+    """A transaction's ID, message counts and last payloads, kept during its discharge for `TransactionInDoubtError`."""
 
     txn_id: bytes
     sent: int
@@ -101,7 +104,7 @@ class TransactionController:
         self.posting: TransactionalState | None = None
         """The delivery state that sends a message in the transaction. None until it is declared."""
         self.sources: dict[Hashable, None] = {}
-        """The queues and subscriptions that the transaction has received from."""
+        """The `source_key` of each queue or subscription that the transaction has received from, as an ordered set."""
         self.sent = self.received = 0
         self.last_sent = self.last_received = b""
 
@@ -112,11 +115,17 @@ class TransactionController:
         self._confirmed: Future[None] | None = None
 
         self.loss: JMSError | None = None
-        """Why a transaction with work was lost. It stays set until the application commits or rolls back."""
+        """The error that ended a transaction with work, such as a lost connection.
+
+        It stays set until the application calls commit, which then raises, or rollback.
+        """
         self.rollback_reason: JMSError | None = None
         """Why the open transaction may be incomplete at the broker, and so must not be committed."""
         self.orphaned = False
-        """The connection was lost, and the application has not committed or rolled back since."""
+        """Whether the connection was lost during this transaction, even if it had no work. See `before_send`.
+
+        It is cleared when the application commits or rolls back, or when a new transaction is declared.
+        """
 
     @property
     def has_work(self) -> bool:
@@ -229,9 +238,10 @@ class TransactionController:
         self.orphaned = not self._is_discharging
 
     def on_link_detached(self, label: str, error: AmqpError | None) -> None:
-        """Prevent the commit after the broker detached a link whose work it may not have received.
+        """Prevent the commit after the broker detached a producer or consumer that the transaction used.
 
-        A commit that has already been sent becomes in doubt.
+        The broker may have missed sends or acknowledgements on that link. A commit that has already been sent becomes
+        in doubt. `label` names the producer or consumer in the error.
         """
         if self.has_work or (self._is_discharging and self._is_commit):
             context = f"the broker detached the {label} in the middle of the transaction"
@@ -264,7 +274,8 @@ class TransactionController:
     def before_send(self) -> None:
         """Make the commit fail if a message is sent to a transaction whose connection has been lost.
 
-        After the application has ended that transaction, sends wait for the next one instead.
+        This matters if the transaction had no work yet, because `loss` is otherwise already set. Once the application
+        has committed or rolled back, sends wait for the reconnect and the next transaction instead.
         """
         if self.orphaned and self.loss is None and self._connection.offline:
             text = "a message was sent in the transaction while the connection was lost"
@@ -301,7 +312,8 @@ class TransactionController:
     def wait_declared(self, deadline: float | None = None, waiter: ReconnectWaiter | None = None) -> Procedure[None]:
         """Wait for a transaction, declaring a new one if the last was lost before it had any work.
 
-        The wait ends at `deadline` or after `request_timeout`. `waiter` defaults to the session's.
+        Return without one if `loss` is set. The wait times out at `deadline` or after `request_timeout`, whichever
+        comes first. During an outage, closing the owner of `waiter` (by default the session) also ends it.
         """
         connection = self._connection
         while True:
@@ -409,7 +421,10 @@ def no_coordinator_error(cause: JMSError) -> JMSError:
 
 
 def _unusable_coordinator_error(link: Link) -> JMSError | None:
-    """Check that the coordinator meets our needs, which is the controller's duty (Part 4, 4.5.1)."""
+    """Return an error if the coordinator lacks local transactions or its size limit is too small for a discharge.
+
+    Checking the coordinator's capabilities is the controller's duty (Part 4, 4.5.1).
+    """
     target, limit = link.remote_target, link.remote_max_message_size
     # Some brokers support local transactions but list no capabilities.
     if not isinstance(target, Coordinator) or (target.capabilities and LOCAL_TRANSACTIONS not in target.capabilities):

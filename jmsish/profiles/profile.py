@@ -64,13 +64,16 @@ class Profile:
     topic_prefix: str = ""
     """The address prefix for topics, unless the broker announces one."""
     encoded: tuple[str, ...] = ()
-    """If not empty, destination names are percent-encoded, except for full addresses that start with one of these."""
+    """Prefixes that mark a destination name as a complete address, which is sent unchanged.
+
+    If there are any, all other destination names are percent-encoded.
+    """
     outcomes: tuple[str, ...] = ("accepted", "rejected", "released", "modified")
     """The outcomes that a consumer may send."""
     outcomes_in_transaction: tuple[str, ...] = ("accepted", "rejected", "released", "modified")
     """The outcomes that are safe in a transaction. The broker ignores the others or loses the message."""
     asks_durability: bool = False
-    """An auto-created queue survives a restart only if the link's terminus requests durability."""
+    """Whether links must request a durable terminus, because an auto-created queue is otherwise lost on restart."""
     rejected: str = "dead letter"
     """What happens to a rejected message: ``"dead letter"``, ``"requeued"``, ``"dropped"`` or ``"unknown"``."""
     redeliveries: str = "no limit"
@@ -84,11 +87,14 @@ class Profile:
     coordinator_credit: int = 1000
     """The credit that the transaction coordinator grants. With 1, a commit needs an extra round trip."""
     answers_drains_late: bool = False
-    """The broker also responds to a drain whose credit was used up, which can end the next drain prematurely."""
+    """The broker responds to a drain even after messages have used up its credit.
+
+    The client can mistake that late response for the end of its next drain.
+    """
     uses_cbs: bool = False
-    """The broker accepts one token per address at the ``$cbs`` node."""
+    """The broker supports claims-based security (CBS): it accepts one token per address at its ``$cbs`` node."""
     share_names: str | None = None
-    """A format string with ``name`` and ``topic`` for shared subscription links, if their names are non-standard."""
+    """The link name format for shared subscriptions, with ``{name}`` and ``{topic}``. None follows the JMS mapping."""
     fails_commit_after_rejected_send: bool = False
     """The broker fails a commit if it rejected a pre-settled send, so the client need not wait for each outcome."""
     default_prefetch: int | None = None

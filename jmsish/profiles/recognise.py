@@ -60,7 +60,7 @@ _ADVERTISED_FEATURES = (
     (SHARED, "SHARED-SUBS", "the broker does not offer shared subscriptions"),
     (DELAY, "DELAYED_DELIVERY", "the broker does not offer delayed delivery"),
 )
-"""Features that a broker must advertise, each with its capability and the explanation if it is absent."""
+"""Features that a broker must advertise, as (feature, capability in the open frame, explanation if absent)."""
 
 
 def missing_at(profile: Profile, capabilities: Iterable[str]) -> Mapping[str, str]:

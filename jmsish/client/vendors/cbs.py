@@ -1,7 +1,8 @@
 """Claims-based security (CBS): presents a token for each address before a link is attached to it.
 
-A pair of links to the ``$cbs`` node carries ``put-token`` requests and their responses, matched by message ID. Tokens
-are renewed before they expire, so that the broker has no reason to detach a link.
+A pair of links to the ``$cbs`` node carries ``put-token`` requests and their responses, matched by message ID. A
+token's *audience* is the URL of the address that it grants access to. Tokens are renewed before they expire, so that
+the broker has no reason to detach a link.
 """
 
 from __future__ import annotations
@@ -61,7 +62,11 @@ class CbsClient:
     def __init__(self, connection: CbsHost, create_token: TokenFactory | None, fetch: FetchToken | None = None) -> None:
         self._connection = connection
         self.create_token = create_token
-        """None until the first token has been fetched. It is replaced on every reconnect."""
+        """Supplies the token for each request.
+
+        If the application provides the tokens, this is None until the first is fetched, and is replaced on every
+        reconnect and renewal.
+        """
         self._fetcher = None if fetch is None else _TokenFetcher(fetch, connection.calls)
         self._renew_at: dict[str, float] = {}
         """The monotonic time of the next renewal, by audience."""
@@ -152,7 +157,10 @@ class CbsClient:
             fail(response, JMSSecurityError(text, scope="link", description=description))
 
     def on_link_detached(self, link: _CbsLink) -> None:
-        """Close both links. Accepted tokens stay valid, and the next request attaches a new pair."""
+        """Close the other link too when the broker detaches one of the pair.
+
+        Accepted tokens stay valid, and the next request attaches a new pair.
+        """
         if self._links is None or link not in self._links:
             return
         pair, self._links = self._links, None
@@ -224,7 +232,7 @@ class _TokenFetcher:
         return None
 
     def _run(self) -> Awaitable[None] | None:
-        """Call the application. The asyncio driver awaits the returned awaitable, if any."""
+        """Call the application's token callback. If it is asynchronous, return an awaitable for the asyncio driver."""
         try:
             result = self._fetch()
         except _FETCH_ERRORS as error:

@@ -24,7 +24,10 @@ VHOST_PREFIX = "vhost:"
 STREAM_OFFSET_FILTER = Symbol("rabbitmq:stream-offset-spec")
 
 MAX_TRACKED_FAILURES = 1024
-"""Bounds the failure counts kept for messages that another consumer may have received since."""
+"""The most messages that a `FailureCounter` tracks.
+
+A limit is needed because a returned message may go to another consumer, and its entry is then never removed by `pop`.
+"""
 
 _TEXT_MESSAGE = 5
 _UTF8_TEXT = Symbol("text/plain; charset=utf-8")
@@ -34,7 +37,7 @@ _FIRST_ACQUIRER = 3
 def offers_rabbitmq_mechanisms(mechanisms: Sequence[str]) -> bool:
     """Guess from the SASL mechanisms whether the peer is RabbitMQ, which names itself only after our open frame.
 
-    Broker-J can offer AMQPLAIN too, but alongside CRAM or SCRAM mechanisms.
+    RabbitMQ offers AMQPLAIN. Broker-J can offer it too, but alongside CRAM or SCRAM mechanisms.
     """
     return "AMQPLAIN" in mechanisms and not any("CRAM-" in name for name in mechanisms)
 
@@ -91,7 +94,7 @@ def _has_first_acquirer_field(header: bytes) -> bool:
 
 
 class FailureCounter:
-    """Counts the failed deliveries of messages that one consumer returned, because classic queues do not."""
+    """Counts the failures of messages that one consumer has returned, because RabbitMQ classic queues do not."""
 
     def __init__(self) -> None:
         self._counts: dict[bytes, int] = {}

@@ -29,7 +29,10 @@ def lock_has_expired(payload: bytes, now: int) -> bool:
 
 
 def session_hint(error: AmqpError) -> str:
-    """Return advice to append to the refusal of a consumer if the entity requires sessions, and otherwise ""."""
+    """Return advice to append to the error if a consumer was refused because its queue or subscription needs sessions.
+
+    This refers to Service Bus message sessions, not AMQP sessions. Return "" for any other refusal.
+    """
     if "session" not in (error.description or "").lower():
         return ""
     return " (jmsish cannot consume from session-enabled Service Bus entities: use the Azure SDK)"
@@ -38,7 +41,8 @@ def session_hint(error: AmqpError) -> str:
 class TransactionScope:
     """Enforces that a transacted session receives only from the first entity it uses.
 
-    Service Bus routes all of the session's sends via that entity, which is how a transaction can span several.
+    An entity is a Service Bus queue or topic. Service Bus routes all of the session's sends via the first entity, which
+    is how one transaction can send to several.
     """
 
     def __init__(self) -> None:

@@ -1,9 +1,11 @@
-"""Runs a client connection on an asyncio event loop. Only the loop uses the core, so there is no lock.
+"""Runs a client connection on an asyncio event loop.
 
-An operation runs inline until it has to wait, which over ``vm://`` it often never does. Cancelling the caller
-normally takes effect after the operation ends, so that a commit is never left half done. Operations marked
-cancellable, such as a receive or a send waiting for credit, stop at once. That loses no message, because a message
-leaves the buffer in the same step that returns it.
+The *core* is the connection's JMS and AMQP state, which does no I/O itself. Only the loop uses it, so there is no lock.
+
+An operation runs in the caller's task until it has to wait. Over ``vm://``, it often finishes without waiting.
+Cancelling the caller normally takes effect after the operation ends, so that a commit is never left half done.
+Operations marked cancellable, such as a receive or a send waiting for credit, stop at once. That loses no message,
+because a message leaves the buffer in the same step that returns it.
 """
 
 from __future__ import annotations
@@ -34,7 +36,10 @@ T = TypeVar("T")
 log = logging.getLogger("jmsish.client")
 
 TICK = 1.0
-"""Longest time between timer checks, in seconds. The core's shortest own timer, the DUPS_OK delay, is one second."""
+"""Longest time between timer checks, in seconds.
+
+This equals the shortest timer that the core sets for itself, the delay of DUPS_OK acknowledgements.
+"""
 
 Wait = Callable[["Future[Any]", "float | None"], Awaitable[Any]]
 
@@ -194,13 +199,13 @@ class LoopDriver(BaseDriver):
 
     @property
     def is_stale(self) -> bool:
-        """Whether the loop has had no recent chance to read; see ``refresh``."""
+        """Whether more than ``COALESCE_SECONDS`` have passed since the last input or ``refresh``."""
         return self.time() - self._last_read > COALESCE_SECONDS
 
     async def refresh(self) -> None:
         """Let the loop read before a buffered message is delivered, so that a lost connection is noticed promptly.
 
-        This takes three iterations: to poll the socket, to read it and to report the loss.
+        This takes three iterations of the event loop: to poll the socket, to read it and to report the loss.
         """
         if self.is_stale:
             self._last_read = self.time()
@@ -242,7 +247,11 @@ class LoopDriver(BaseDriver):
             self.loop.call_soon(self._flush_now)
 
     def linger(self) -> None:
-        """Schedule a write of transactional output. Unlike threads, the loop needs no extra batching for it."""
+        """Schedule a write of an open transaction's output.
+
+        The threaded driver batches such output specially. Here, ``flush_soon`` already makes one write per loop
+        iteration.
+        """
         self.flush_soon()
 
     @property
@@ -346,7 +355,7 @@ class LoopDriver(BaseDriver):
         self._timer = self.loop.call_later(delay, self.tick)
 
     def time_passed(self) -> None:
-        """Recheck all deadlines in the loop. Any thread may advance the virtual clock."""
+        """Have the loop recheck all deadlines after a test has advanced its virtual clock. Callable from any thread."""
         if self.loop is _running_loop():
             self._on_clock_advanced()
         else:
@@ -443,7 +452,9 @@ class LoopDriver(BaseDriver):
         if not self._stopped:
             self._stopped = True
             self._unfollow()
-            if not self._closing.locked():  # otherwise the hook may be the caller
+            # Finish the shutdown hook's generator, unless `_close_abandoned` is running: the hook may have called it,
+            # and a running generator cannot be advanced.
+            if not self._closing.locked():
                 _advance(self._shutdown_hook)
             if self._timer is not None:
                 self._timer.cancel()

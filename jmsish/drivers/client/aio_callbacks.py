@@ -1,4 +1,7 @@
-"""Runs an asyncio connection's application callbacks. Separate from ``callbacks``, which must not import asyncio."""
+"""Runs an asyncio connection's application callbacks.
+
+This is separate from the ``callbacks`` module, which the threaded client uses and which must not import asyncio.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +82,10 @@ class CallbackTask:
 
 
 def is_cancelled() -> bool:
-    """Return whether the current task itself was cancelled, not just something it awaited. Always true on 3.10."""
+    """Return whether the current task itself was cancelled, not just something it awaited.
+
+    Python 3.10 cannot tell the difference, so there the result is always true.
+    """
     task = asyncio.current_task()
     cancelling = getattr(task, "cancelling", None)
     return cancelling is None or cancelling() > 0

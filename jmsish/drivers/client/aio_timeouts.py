@@ -18,7 +18,10 @@ GRACE_SECONDS = 0.5
 
 
 async def wait_for(awaitable: Awaitable[T], seconds: float | None) -> T:
-    """Replace ``asyncio.wait_for``, which before Python 3.12 ignores a cancellation that arrives with the result."""
+    """Await with a timeout, like ``asyncio.wait_for``.
+
+    Before Python 3.12, that function ignores a cancellation that arrives together with the result.
+    """
     async with timeout(seconds):
         return await awaitable
 
@@ -27,7 +30,8 @@ class Timeouts:
     """Calls functions after a delay, unless they are cancelled first.
 
     Nearly every wait for the broker ends long before its timeout, and scheduling and cancelling a loop timer is a large
-    part of a round trip's cost. A long timeout therefore gets its timer only if it is pending after a grace period.
+    part of a round trip's cost. A long timeout therefore gets no timer at first. At most ``GRACE_SECONDS`` later, one
+    shared timer schedules all that are still pending.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -37,7 +41,7 @@ class Timeouts:
         self._in_grace_period = False
 
     def start(self, callback: Callable[[], None], seconds: float) -> None:
-        """Start a timeout. It must be cancelled eventually, even if it has expired."""
+        """Call ``callback`` after ``seconds``. The caller must call ``cancel`` eventually, even after it has run."""
         if seconds <= GRACE_SECONDS:
             self._timers[callback] = self._loop.call_later(max(seconds, 0), callback)
             return

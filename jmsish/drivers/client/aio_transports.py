@@ -78,7 +78,10 @@ class AsyncPipe:
         pipe.set_reader(self._signal)
 
     def _signal(self) -> None:
-        """Schedule a read, from any thread. Not needed during ``write``, which reads afterwards."""
+        """Schedule a read when the pipe has input. This can be called from any thread.
+
+        It does nothing during ``write``, which reads afterwards anyway.
+        """
         if not self._sending:
             try:
                 self._driver.loop.call_soon_threadsafe(self.read)
@@ -203,7 +206,10 @@ class AsyncSocket(asyncio.Protocol):
 
 
 class LayeredSocket(AsyncSocket):
-    """A TCP connection with a proxy, TLS or WebSocket. It shares its codecs and errors with the threaded client."""
+    """A TCP connection that goes through a proxy, TLS or WebSocket.
+
+    It uses the same protocol code and error messages as the threaded client's transports.
+    """
 
     def __init__(self, driver: TransportOwner, peer: str) -> None:
         super().__init__(driver, peer)

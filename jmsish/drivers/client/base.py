@@ -9,14 +9,16 @@ from time import monotonic
 from jmsish._clock import RealTimeDeadline
 from jmsish.drivers.interfaces import ClientCore, SteppedClock
 
-#: Buffered output is written once it reaches this size, which spreads a write's 5 µs over about 60 small messages.
+#: Buffered output is written once it reaches this size. A write costs about 5 µs, which is then shared by about 60
+#: small messages.
 COALESCE_BYTES = 16384
 
 #: Output that needs no response is held back only if the last write was this recent. A single acknowledgement
 #: therefore leaves at once, and a stream of them costs 1,000 writes a second.
 COALESCE_SECONDS = 0.001
 
-#: Transactional output is written a packet at a time. An Ethernet frame carries 1,448 bytes of TCP payload.
+#: The threaded driver writes an open transaction's output once it reaches this size, which is about one packet: an
+#: Ethernet frame carries 1,448 bytes of TCP payload.
 LINGER_BYTES = 1400
 
 
@@ -27,7 +29,7 @@ class BaseDriver(ABC):
     does not mean that the peer was silent.
     """
 
-    #: Read by the virtual clock. A client never needs it to pause partway through an advance.
+    #: A virtual clock stops at each subscriber's `deadline` while it advances. A client needs no such stops.
     deadline: float | None = None
 
     def __init__(self, core: ClientCore) -> None:

@@ -15,7 +15,7 @@ Call = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
 def user_callback(call: Any) -> Any:
-    """Unwrap a completion to the application's own callable, for log messages."""
+    """Return the application's callback if ``call`` is a send's ``Completion.run``, otherwise ``call``. For logging."""
     return getattr(getattr(call, "__self__", None), "callback", call)
 
 

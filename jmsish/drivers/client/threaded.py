@@ -1,6 +1,7 @@
 """Runs a client connection in the application's own threads, so that a message needs no thread switch.
 
-``lock`` guards the sans-I/O core. It is never held during I/O or application code.
+The *core* is the connection's JMS and AMQP state, which does no I/O itself. ``lock`` guards it, and is never held
+during I/O or application code.
 
 **Writing.** A thread writes its own output. ``_sending`` admits one writer at a time, which preserves byte order.
 Other threads leave their output in the core, and the writer checks for it after each write.
@@ -55,12 +56,17 @@ STANDBY_DELAY = 0.010
 
 
 TICK = 0.5
-"""Longest time between timer checks, in seconds: half the core's shortest own timer, the DUPS_OK delay."""
+"""Longest time between timer checks, in seconds.
+
+This is half of the shortest timer that the core sets for itself, the one-second delay of DUPS_OK acknowledgements.
+"""
 
 
 def _linger_limit(transport: Transport) -> int:
-    """Return how much transactional output to buffer. Early writes gain nothing on a pipe, whose writer runs the
-    broker.
+    """Return how many bytes of transactional output ``linger`` buffers before it writes them.
+
+    The limit is higher on an in-process pipe. There the writing thread also runs the broker, so an early write does not
+    let the broker work in parallel.
     """
     return COALESCE_BYTES if isinstance(transport, PipeEnd) else LINGER_BYTES
 
@@ -83,8 +89,8 @@ class ThreadedDriver(BaseDriver):
         self._reader_future: Future[Any] | None = None
         self._standby_reading = False
         self._standby_parked = False  # in its long sleep; see `_sleep`
-        self._has_transport = True  # false between reconnect attempts; a broken transport still counts
-        self._waits = 0  # number of completed waits
+        self._has_transport = True  # false from closing the old transport until a reconnect opens a new one
+        self._waits = 0  # completed calls of `wait`; `_sleep` uses it to detect activity
         self._last_read = self.time()
         self._last_flush = 0.0
         self._linger_bytes = _linger_limit(transport)
@@ -95,7 +101,8 @@ class ThreadedDriver(BaseDriver):
         self._stopped = False
         self._abandoned = False  # the standby thread must close the connection
         self._unconfirmed_at_close: int | None = None
-        self._unflushed_warning = threading.Lock()  # taken by the thread that logs it
+        # acquired once and never released, so that `_warn_unflushed` logs only once
+        self._unflushed_warning = threading.Lock()
         self._standby_signal = threading.Lock()
         self._standby_signal.acquire()
         self.callbacks = CallbackThread(f"jmsish callbacks {transport.peer}")
@@ -136,7 +143,7 @@ class ThreadedDriver(BaseDriver):
                 raise
 
     def run(self, steps: Steps[T], wait: Wait | None = None) -> T:
-        """Run an operation in this thread and return its result."""
+        """Run a procedure in this thread and return its result. ``wait`` replaces ``self.wait`` for its futures."""
         wait = wait or self.wait
         result: Any = None
         error: BaseException | None = None
@@ -204,7 +211,8 @@ class ThreadedDriver(BaseDriver):
     def _hand_off_reading(self) -> None:
         """Wake one waiter to become the reader, or else the standby thread.
 
-        No lock is needed: this thread has stopped reading, so any thread that saw it read is already registered.
+        No lock is needed. A thread checks for a reader and adds itself to ``_waiters`` in one locked section, so every
+        thread that saw this one reading is already in ``_waiters``.
         """
         for signal in list(self._waiters):
             release(signal)
@@ -232,7 +240,8 @@ class ThreadedDriver(BaseDriver):
 
         ``flushed`` means that the caller has just written all output.
 
-        The cleanup is inline because ``KeyboardInterrupt`` can be raised on entry to any Python function.
+        ``_reader`` is reset inline, not in a helper, because ``KeyboardInterrupt`` can be raised on entry to any Python
+        function, which would leave it set.
         """
         thread_id = threading.get_ident()
         data: bytes | None = None
@@ -288,7 +297,10 @@ class ThreadedDriver(BaseDriver):
         self._wake()
 
     def _recv(self, transport: Transport, timeout: float) -> bytes | None:
-        """Return data, None on timeout, or ``b""`` at end of input. After a failed write, only drain buffered input."""
+        """Return data, None on timeout, or ``b""`` at end of input.
+
+        After a failed write this does not wait: it returns input that has already arrived, and then reports the end.
+        """
         try:
             if self._io_error is None:
                 return transport.recv(timeout) if timeout > 0 else transport.recv_nowait()
@@ -312,7 +324,8 @@ class ThreadedDriver(BaseDriver):
         """Pass a result of ``_recv`` to the core and wake the affected threads. Requires the lock."""
         core = self.core
         core.now = self.time()
-        # The standby thread keeps reading only if no thread waits. Otherwise every response would need a thread switch.
+        # Updating `_last_read` makes the standby thread stop reading for a while. It does so when an application thread
+        # is waiting, because otherwise every response would need a thread switch.
         if not self._standby_reading or self._waiters:
             self._last_read = core.now
         if data:
@@ -413,7 +426,7 @@ class ThreadedDriver(BaseDriver):
             self._wake_standby()
 
     def linger(self, deadline: float | None = None) -> None:
-        """Write transactional output once it fills a packet.
+        """Write the output of an open transaction if enough has accumulated: about one packet on a socket.
 
         The broker can then start on a transaction while the application produces the rest. The commit or the standby
         thread flushes the remainder.
@@ -424,7 +437,10 @@ class ThreadedDriver(BaseDriver):
             self._wake_standby()
 
     def refresh(self) -> None:
-        """Read before a buffered message is delivered, so that a lost connection is noticed promptly."""
+        """Poll for input unless there was a read very recently.
+
+        Call this before delivering a prefetched message, so that a lost connection is noticed promptly.
+        """
         if self.time() - self._last_read > COALESCE_SECONDS:
             self.poll()
 
@@ -442,7 +458,7 @@ class ThreadedDriver(BaseDriver):
             self.flush()
 
     def time_passed(self) -> None:
-        """Make the core and all waiters recheck their deadlines."""
+        """Make the core and all waiting threads recheck their deadlines after a test has advanced its virtual clock."""
         with self.lock:
             self._update_shift()
             self._tick_at = 0.0
@@ -492,7 +508,11 @@ class ThreadedDriver(BaseDriver):
             self.transport.close()
 
     def _sleep(self) -> None:
-        """Sleep briefly, or longer while an application thread stays in one read. That thread wakes this one."""
+        """Pause the standby thread for ``STANDBY_DELAY`` seconds.
+
+        If an application thread is still in the same wait afterwards and there is no output, *park*: sleep for up to
+        ``TICK`` more. The application thread wakes the standby thread when it stops reading.
+        """
         waits = self._waits
         if self._standby_signal.acquire(timeout=STANDBY_DELAY) or waits != self._waits:
             return
