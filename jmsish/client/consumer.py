@@ -26,7 +26,7 @@ from jmsish.client.prefetch import ByteBudget
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
-from jmsish.client.vendors import rabbitmq, servicebus
+from jmsish.client.vendors import activemq, rabbitmq, servicebus
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import Reader, delivery_count_of, split_header
 from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError
@@ -110,6 +110,8 @@ class ClientConsumer:
         self.reader = Reader()
         self.prefetch = prefetch
         self.drain = LinkDrain(connection)
+        self.redelivers_locally = False
+        """The buffer is kept until the consumer closes, and failed messages go back into it; see `vendors.activemq`."""
         self._budget = ByteBudget(connection.options.prefetch_bytes, prefetch)
         self._sorts_by_priority = connection.options.local_priority and not browsing
         self._sibling_window = 1
@@ -253,6 +255,7 @@ class ClientConsumer:
         complete(self.attached)
         if not self.browsing:
             link.stream_threshold = self.session.connection.options.stream_threshold or 0
+            self.redelivers_locally = activemq.needs_local_redelivery(self.session.connection, link)
         self.replenish()
 
     def cancel_attach(self) -> Procedure[None]:
@@ -632,6 +635,12 @@ class ClientConsumer:
         """Return whether a delivered message can go back into the buffer. A streamed body cannot be read twice."""
         return not self.closing and delivery.link is self.link and delivery.stream is None
 
+    def buffer_again(self, delivery: Delivery) -> None:
+        """Put a failed, unsettled message at the front of the buffer, with a higher delivery count."""
+        self.unsettled -= 1
+        self._buffer_redelivery(delivery, delivery_count_of(delivery.payload) + 1)
+        self.session.schedule_listener(self)
+
     def redeliver_keeping_buffer(self, delivery: Delivery, failed_alone: bool) -> Procedure[None]:
         """Redeliver a failed message without releasing the unread ones, which RabbitMQ 4 would count as failures.
 
@@ -644,9 +653,7 @@ class ClientConsumer:
         if not self.can_buffer_again(delivery):
             tracker.settle(delivery, MODIFIED_FAILED)
         elif not failed_alone or rabbitmq.is_from_stream(delivery.payload):
-            self.unsettled -= 1
-            self._buffer_redelivery(delivery, delivery_count_of(delivery.payload) + 1)
-            self.session.schedule_listener(self)
+            self.buffer_again(delivery)
         else:
             self._returned = self._returned or rabbitmq.FailureCounter()
             self._returned.record(delivery.payload)

@@ -6,13 +6,13 @@ The acknowledge mode decides when a message is accepted:
     DUPS_OK      in batches, after a pause, and on recover or close
     CLIENT       when the application acknowledges any message of the session
     INDIVIDUAL   when the application acknowledges that message
-    TRANSACTED   on delivery, as part of the transaction
+    TRANSACTED   on delivery, as part of the transaction; on ActiveMQ Classic, at the commit
     NONE         never, because the broker sends it pre-settled
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
@@ -206,7 +206,10 @@ class DeliveryTracker:
             self.delivered[delivery.id] = delivery
             consumer.unsettled += 1
             return
-        if delivery.complete or allows_early_settlement(self.session.connection):
+        if consumer.redelivers_locally:  # `accept_at_commit` sends the outcome.
+            self.delivered[delivery.id] = delivery
+            consumer.unsettled += 1
+        elif delivery.complete or allows_early_settlement(self.session.connection):
             session.engine_session.disposition(delivery, controller.accepted, True)
         else:
             assert controller.accepted is not None
@@ -219,6 +222,13 @@ class DeliveryTracker:
             consumer.in_transaction = True
             session.enlisted_consumers.append(consumer)
             controller.sources[consumer.source_key] = None
+
+    def accept_at_commit(self) -> None:
+        """Accept, in the transaction, the messages that were left unsettled in case of a rollback."""
+        controller = self.session.controller
+        assert controller is not None and controller.accepted is not None
+        for delivery in self.take_unacknowledged():
+            self.settle(delivery, controller.accepted)
 
     # Settling
 
@@ -263,7 +273,7 @@ class DeliveryTracker:
         self.send_outcome(delivery, outcome)
         consumer: ClientConsumer = delivery.link.context
         consumer.unsettled -= 1
-        if consumer.closed and not consumer.unsettled:
+        if consumer.closed and not consumer.unsettled and not consumer.in_transaction:
             consumer.detach_if_unused()
             self.session.lingering.discard(consumer)
 
@@ -379,6 +389,17 @@ class DeliveryTracker:
             deliveries.append(self.in_listener)
             self.in_listener = None
         return deliveries
+
+    def redeliver_locally(self, failed: Sequence[Delivery]) -> list[Delivery]:
+        """Put `failed` back into the buffers of the consumers that redeliver locally, and return the rest."""
+        rest = []
+        for delivery in reversed(failed):  # Each goes to the front of its buffer.
+            consumer: ClientConsumer = delivery.link.context
+            if consumer.redelivers_locally and consumer.can_buffer_again(delivery):
+                consumer.buffer_again(delivery)
+            else:
+                rest.append(delivery)
+        return rest
 
     def return_to_broker(self, consumers: Iterable[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
         """Send the `failed` deliveries and the consumers' unread messages back to the broker, in arrival order.

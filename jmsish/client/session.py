@@ -228,13 +228,13 @@ class ClientSession:
                 del self._consumers_by_source[consumer.source_key]
 
     def siblings(self, consumer: ClientConsumer) -> list[ClientConsumer]:
-        """Return the session's other consumers of the same queue.
+        """Return the session's other consumers of the same queue, which release their buffers for this one.
 
         The list is empty for a browser, and if the `cancel_on_commit` option is "never".
         """
         if consumer.browsing or self.connection.options.cancel_on_commit == "never":
             return []
-        return [other for other in self._consumers_by_source.get(consumer.source_key, ()) if other is not consumer]
+        return [other for other in self._consumers_of([consumer.source_key]) if other is not consumer]
 
     def has_sibling(self, consumer: ClientConsumer) -> bool:
         """Return whether a registered consumer has siblings, in constant time."""
@@ -243,7 +243,9 @@ class ClientSession:
         return consumer.source_key in self.shared_sources
 
     def _consumers_of(self, sources: Iterable[Hashable]) -> list[ClientConsumer]:
-        return [consumer for source in sources for consumer in self._consumers_by_source.get(source, ())]
+        """Return the consumers that release their buffers when messages from `sources` are requeued."""
+        consumers = (consumer for source in sources for consumer in self._consumers_by_source.get(source, ()))
+        return [consumer for consumer in consumers if not consumer.redelivers_locally]
 
     def rename_destination(self, old: Destination, new: Destination) -> None:
         """Point producers and consumers at a temporary destination that a reconnect has recreated."""
@@ -360,8 +362,8 @@ class ClientSession:
             if not consumer.closing:
                 yield from consumer.drain.fetch_withheld(deadline)
 
-    def _finish_requeue(self, consumers: list[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
-        self.deliveries.return_to_broker(consumers, failed)
+    def _finish_requeue(self, consumers: list[ClientConsumer], failed: Sequence[Delivery] = ()) -> None:
+        self.deliveries.return_to_broker(consumers, self.deliveries.redeliver_locally(failed))
         for consumer in consumers:
             consumer.drain.end()
             consumer.replenish()
@@ -462,6 +464,8 @@ class ClientSession:
         try:
             if controller.has_work:
                 reason = controller.rollback_reason
+                if self.deliveries.delivered and reason is None:
+                    self.deliveries.accept_at_commit()
                 yield from controller.discharge(commit=reason is None)
                 if reason is not None:
                     text = f"the transaction was rolled back: {reason}"
@@ -474,8 +478,8 @@ class ClientSession:
             raise
         finally:
             self._end_transaction()
-            if consumers:
-                self._finish_requeue(consumers)
+            if consumers or self.deliveries.delivered:  # The next transaction must not inherit any messages.
+                self._finish_requeue(consumers, self.deliveries.take_unacknowledged())
 
     def _finish_streamed_receives(self, controller: TransactionController) -> Procedure[None]:
         """Wait for streamed messages that the application has received but whose bodies are still arriving.
@@ -519,7 +523,7 @@ class ClientSession:
                 self._trace_discharge("rolled_back")
             finally:
                 self._end_transaction()
-                self._finish_requeue(consumers)
+                self._finish_requeue(consumers, self.deliveries.take_unacknowledged())
         else:
             self._finish_requeue(consumers)
         if drain_timeout is not None:

@@ -43,6 +43,12 @@ FEATURES = (
 )  # fmt: skip
 """The features that a broker may lack."""
 
+REQUEUES = "jmsish:requeues"
+"""A link capability by which the ActiveMQ emulation asks to get failed messages back, which the real broker does not.
+
+It is offered for a queue with a delivery limit or a redelivery delay. Those settings would otherwise have no effect.
+"""
+
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Profile:

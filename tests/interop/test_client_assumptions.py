@@ -157,6 +157,25 @@ class TestReceiving:
         connection.close()
         assert drain_queue(server.url, queue, 11) == BODIES[1:]
 
+    @java_brokers
+    @pytest.mark.parametrize("prefetch", [0, 1, 5, 1000])
+    @pytest.mark.parametrize("transacted", [False, True])
+    def test_backlog_keeps_its_order_after_redelivery(self, server, connection, queue, transacted, prefetch):
+        """Classic would resend returned messages behind those that it has already assigned to the link."""
+        fill(server.url, queue, BODIES)
+        session = connection.create_session(transacted, AcknowledgeMode.CLIENT)
+        consumer = session.create_consumer(queue, prefetch=prefetch)
+        for start in range(0, len(BODIES), 3):
+            for count in (3, 1):
+                assert receive(consumer, count) == BODIES[start : start + count]
+                session.rollback() if transacted else session.recover()
+            messages = [consumer.receive(timeout=TIMEOUT) for _ in range(3)]
+            assert [message.body for message in messages] == BODIES[start : start + 3]
+            assert [message.delivery_count for message in messages] == [3, 2, 2]
+            session.commit() if transacted else messages[-1].acknowledge()
+        connection.close()
+        assert drain_queue(server.url, queue) == []
+
     @on_brokers("artemis")
     @pytest.mark.parametrize("transacted", [False, True])
     def test_large_messages_keep_their_order_after_redelivery(self, server, connection, queue, transacted):

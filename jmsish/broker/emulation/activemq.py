@@ -42,6 +42,7 @@ from jmsish.codec.states import (
     TransactionalState,
 )
 from jmsish.engine.native.delivery import Delivery
+from jmsish.profiles.profile import REQUEUES
 
 _PREFIXES: Final = {"queue://": QUEUE, "topic://": TOPIC, "temp-queue://": QUEUE, "temp-topic://": TOPIC}
 _VIRTUAL_TOPIC_QUEUE: Final = re.compile(r"Consumer\.[^.]+\.(VirtualTopic\..+)")
@@ -133,6 +134,14 @@ class _RetainingLink(OutgoingLink):
         self._final_outcome: DeliveryState = MODIFIED_FAILED
         """The outcome applied to the messages that are still retained when the link ends."""
 
+    @property
+    def needs_requeue(self) -> bool:
+        """Whether the queue has a setting that applies only when a message is requeued."""
+        return bool(self.queue.settings.max_delivery_attempts or self.queue.settings.redelivery_delay)
+
+    def extra_capabilities(self) -> tuple[str, ...]:
+        return (REQUEUES,) if self.needs_requeue else ()
+
     def retain(self, entry: Entry, failed: bool) -> None:
         if self.ended or not entry.payload:
             self.queue.requeue(entry)
@@ -193,12 +202,9 @@ class ActiveMQSettlement(Settlement):
 
 def _retain(consumer: Consumer, entry: Entry, failed: bool) -> bool:
     """Retain a message on its consumer's link. Return False if it must be requeued instead."""
-    if not isinstance(consumer, _RetainingLink) or consumer.ended or consumer.presettled:
+    if not isinstance(consumer, _RetainingLink) or consumer.ended or consumer.presettled or consumer.needs_requeue:
         return False
-    queue = consumer.queue
-    if queue.settings.max_delivery_attempts or queue.settings.redelivery_delay:  # Both apply only on a requeue.
-        return False
-    queue.with_payload(entry, partial(consumer.retain, entry, failed))
+    consumer.queue.with_payload(entry, partial(consumer.retain, entry, failed))
     return True
 
 

@@ -268,7 +268,7 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
         consumer = _attach_to_queue(connection, link, node, source.distribution_mode == "copy", filters)
     consumer.created_node = created
     consumer.charge_selector(filters.size)
-    link.attach(source=granted, offered_capabilities=_offered_capabilities(link))
+    link.attach(source=granted, offered_capabilities=_offered_capabilities(link) + consumer.extra_capabilities())
     return consumer
 
 

@@ -98,6 +98,10 @@ class OutgoingLink(Consumer):
         self._unsettled_at_detach: list[Delivery] | None = None
         add_consumer(self)
 
+    def extra_capabilities(self) -> tuple[str, ...]:
+        """Return the link capabilities to offer even if the peer did not ask for them."""
+        return ()
+
     def charge_selector(self, size: int) -> None:
         """Count the link's selector toward the connection's limit on total selector size, until the link ends."""
         self._selector_size = size

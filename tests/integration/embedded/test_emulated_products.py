@@ -76,6 +76,18 @@ def test_classic_returns(tmp_path, stored):
         cases.check_classic_returns(broker.url, Queue("orders"))
 
 
+def test_classic_emulation_applies_a_delivery_limit():
+    with EmbeddedBroker(profile="activemq") as broker, jmsish.connect(broker.url) as connection:
+        broker.declare_queue("orders", max_delivery_attempts=2, dead_letter="dead")
+        connection.create_session().create_producer("orders").send("poison")
+        session = connection.create_session(transacted=True)
+        consumer = session.create_consumer("orders")
+        for count in (1, 2):
+            assert consumer.receive(timeout=cases.TIMEOUT).delivery_count == count
+            session.rollback()
+        assert session.create_consumer("dead").receive(timeout=cases.TIMEOUT).body == "poison"
+
+
 @pytest.mark.parametrize("stored", [False, True])
 def test_service_bus_redelivers_after_a_late_acknowledgement(tmp_path, stored):
     clock, errors = VirtualClock(), SimpleQueue()
