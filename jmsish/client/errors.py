@@ -49,7 +49,7 @@ def wrap_error(error_class: type[E], text: str, cause: JMSError, scope: str | No
 def unknown_outcome(cause: JMSError) -> JMSError:
     """Return a copy of `cause` with `outcome_unknown` set, for a send that the broker may or may not have stored."""
     error = wrap_error(type(cause), str(cause), cause, cause.scope)
-    error.outcome_unknown = True  # `cause` can be of any error class.
+    error.outcome_unknown = True  # type: ignore[attr-defined]  # `cause` can be of any error class.
     return error
 
 
