@@ -736,7 +736,8 @@ class ClientConsumer:
     def on_interrupted(self, interruption: Interrupted) -> None:
         """Drop the link and its deliveries before a reconnect."""
         self._drop_unread()
-        self.link = self._reattach_policy.redirect_address = None
+        self.link = None
+        self._reattach_policy.forget_redirects()
         self.link_replaced = True
         self._sibling_window = 1
         self.unsettled = self._delivered_count = 0

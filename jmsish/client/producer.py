@@ -349,7 +349,8 @@ class ClientProducer:
 
     def on_interrupted(self, interruption: Interrupted) -> None:
         """Drop the link before a reconnect."""
-        self.link = self._resend_link = self._reattach_policy.redirect_address = None
+        self.link = self._resend_link = None
+        self._reattach_policy.forget_redirects()
         if self.restoring:
             fail(self.attached, interruption)
         self.wake_sender()

@@ -37,6 +37,10 @@ class ReattachPolicy:
         self.redirect_address: str | None = None
         """The address that replaces the destination's after a redirect."""
 
+    def forget_redirects(self) -> None:
+        """Start from the destination's own address again, because a reconnect may reach another broker."""
+        self.redirect_address, self._redirects = None, 0
+
     def should_reattach(self, error: AmqpError | None, was_attached: bool) -> bool:
         """Record a detach, and return whether to attach the link again.
 

@@ -27,6 +27,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import wrap_error
@@ -114,7 +115,7 @@ class ConnectionRecovery:
             yield request, deadline
             connection.connect_request = None
             if request.started_at is not None and timeout is not None:
-                deadline = request.started_at + timeout
+                deadline = RealTimeDeadline(request.started_at + timeout)
             stage = "SASL"
             yield connection.authenticated, deadline
             self._check_connected()

@@ -542,6 +542,8 @@ class ClientSession:
         self.end_streamed_body()
         if self.controller is not None:
             self.controller.orphaned = False
+        if self.connection.trace is not None:
+            self.connection.trace.forget_transaction(self)
         enlisted, self.enlisted_consumers = self.enlisted_consumers, []
         for consumer in enlisted:
             consumer.in_transaction = False

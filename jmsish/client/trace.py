@@ -53,6 +53,10 @@ class DeliveryTrace:
         for delivery, queue in self._enlisted.pop(session, ()):
             self.log_delivery(event, delivery, queue)
 
+    def forget_transaction(self, session: object) -> None:
+        """Drop the deliveries of a transaction that ended without a known discharge."""
+        self._enlisted.pop(session, None)
+
 
 def _write_record(fields: dict[str, Any]) -> None:
     _log.debug("%(event)s %(message_id)s %(queue)s", fields, extra=fields)

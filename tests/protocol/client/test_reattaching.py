@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from jmsish.client.operations import StepFuture
-from jmsish.client.reattach import MAX_RAPID_REATTACHES, MAX_REDIRECTS, MIN_IDLE_SECONDS
+from jmsish.client.reattach import MAX_RAPID_REATTACHES, MAX_REDIRECTS, MIN_IDLE_SECONDS, ReattachPolicy
 from jmsish.codec.states import AmqpError
 from jmsish.engine.native.link import Link
 from jmsish.errors import ConnectionLostError, JMSError
@@ -192,3 +192,12 @@ def test_redirect_loop_is_cut_off() -> None:
     with pytest.raises(JMSError):
         peer.consumer(session)
     assert len(requested) == MAX_REDIRECTS + 1
+
+
+def test_redirect_limit_applies_to_each_connection_separately() -> None:
+    policy = ReattachPolicy(Peer().core)
+    redirect = AmqpError("amqp:link:redirect", "it is elsewhere", {Symbol("address"): "q-7"})
+    for _ in range(MAX_REDIRECTS + 1):
+        assert policy.should_reattach(redirect, was_attached=False) and policy.redirect_address == "q-7"
+        policy.forget_redirects()
+        assert policy.redirect_address is None

@@ -15,6 +15,7 @@ from jmsish.events import (
     TemporaryDestinationRenamed,
     TransactionLost,
 )
+from jmsish.testing import VirtualClock
 from tests.support.jms.api import Api
 from tests.support.jms.blocking import TIMEOUT, Blocking
 from tests.support.jms.failover import FailoverClient
@@ -64,6 +65,27 @@ async def test_prefetch_alone_does_not_fail_the_transaction(api: Api) -> None:
     await expect(consumer, redelivered("m1 m2") + " none")
     await env.session.commit()
     await env.queue.assert_depth(0)
+
+
+async def test_reconnect_after_a_virtual_clock_has_advanced(api: Api) -> None:
+    clock = VirtualClock()
+    failover, env = await failover_env(api, "transacted", "m1", clock=clock, max_reconnect_attempts=1)
+    clock.advance(3600)
+    await failover.cut_and_wait()
+    await expect(await env.consumer(), "m1 none")
+
+
+async def test_lost_transaction_is_not_traced_as_committed(api: Api, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("DEBUG", "jmsish.trace")
+    failover, env = await failover_env(api, "transacted", "m1")
+    consumer = await env.consumer()
+    await expect(consumer, "m1")
+    await failover.cut_and_wait()
+    await env.session.rollback()
+    await expect(consumer, redelivered("m1"))
+    await env.session.commit()
+    await failover.connection.close()
+    assert [getattr(record, "event", None) for record in caplog.records].count("committed") == 1
 
 
 async def test_commit_of_lost_receives_rolls_back(api: Api) -> None:
