@@ -94,7 +94,8 @@ class Worker:
             backoff: Seconds before the first retry. The delay doubles with each further retry.
             max_backoff: Seconds at which the delay stops growing.
             dead_letter: The destination for failed messages. The default is the queue ``NAME.dead``, named after the
-                subscription or destination. While it refuses a message, the worker keeps that message.
+                subscription or destination. If this destination refuses a message, the worker keeps the message and
+                tries again, so the handler may run more than ``max_attempts`` times.
             max_deliveries: The number of uncommitted deliveries, caused by crashes or failed commits, after which a
                 message is dead-lettered without being handled. Keep it below the broker's own delivery limit.
             batch_size: The maximum number of messages per transaction. The handler still receives one at a time, and

@@ -261,7 +261,7 @@ def context_of(message: Message) -> Context:
 
 
 BOUNDARIES = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
-"""The histogram buckets that the conventions recommend, in seconds."""
+"""The histogram buckets that OpenTelemetry's semantic conventions for messaging recommend, in seconds."""
 
 Depths = Callable[[], Iterable[tuple[int, dict[str, Any]]]]
 """Returns prefetched message counts with their attributes."""

@@ -23,7 +23,7 @@ BindingFilter = Callable[[bytes, int, object], bool]
 
 
 def target_id(target: Queue | Exchange | Binding) -> str:
-    """Return ``kind:name``, because a queue and an exchange may share a name (QPID-8572)."""
+    """Return ``kind:name``, because a queue and an exchange may share a name."""
     if isinstance(target, Binding):
         return f"{target.kind}:{target.queue}"
     return f"{target.kind}:{target.name}"

@@ -1,4 +1,4 @@
-"""The gate that holds back traffic while an exchange is frozen (modelled on Apache Qpid's issue QPID-4616).
+"""The gate that holds back traffic while an exchange is frozen.
 
 A gate works like a readers-writer lock. Messages pass as readers and binding changes as writers. The broker runs one
 operation at a time, so readers and writers never overlap, and passing an open gate costs one attribute check. Only a

@@ -1,4 +1,4 @@
-"""Handle messages that exceed a connection's size limit (compare DISPATCH-975).
+"""Handle messages that exceed a connection's size limit.
 
 The limit is fixed when the connection opens. The engine announces it on every incoming link and reports the first
 transfer that exceeds it. The broker routes only complete messages, so no part of an oversize message reaches a queue

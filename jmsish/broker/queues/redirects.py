@@ -1,4 +1,4 @@
-"""Queue redirect: two queues are paired, and messages sent to either go to the other (see QPID-4650).
+"""Queue redirect: two queues are paired, and messages sent to either go to the other.
 
 The queues do the redirecting, so it applies equally to links, bindings, commits and dead letters. Pairing records the
 tail of each queue as its *mark*. Every message that a queue gains after its mark was addressed to the other queue, its

@@ -295,7 +295,7 @@ class Broker:
         self.nodes.delete(queue)
 
     def redirect(self, source: str, target: str) -> None:
-        """Pair two queues so that messages sent to either go to the other (see QPID-4650)."""
+        """Pair two queues so that messages sent to either go to the other."""
         self._redirects.begin(source, target)
 
     def end_redirect(self, source: str) -> int:

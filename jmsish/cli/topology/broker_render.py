@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from jmsish.cli.output import printable
 from jmsish.cli.topology.broker import Exchange, Queue, Topology
-from jmsish.cli.topology.drawing import (
+from jmsish.cli.topology.render_primitives import (
     COLOURS,
     GAP,
     MARGIN,

@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from jmsish.cli.output import printable
-from jmsish.cli.topology.drawing import (
+from jmsish.cli.topology.network import Address, LinkRoute, Network, Router
+from jmsish.cli.topology.render_primitives import (
     COLOURS,
     GAP,
     MARGIN,
@@ -27,7 +28,6 @@ from jmsish.cli.topology.drawing import (
     tree_leaves,
     truncate,
 )
-from jmsish.cli.topology.network import Address, LinkRoute, Network, Router
 
 GUTTER: Final = 90.0
 """Pixels between two columns."""

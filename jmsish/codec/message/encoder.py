@@ -17,15 +17,6 @@ from jmsish.codec.encoder import (
     encode_timestamp,
     encode_uint,
 )
-from jmsish.codec.message.layout import (
-    Layout,
-    SendSettings,
-    annotations_section,
-    encode_send_header,
-    escape_format,
-    jms_annotations,
-    pack_time,
-)
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
     MESSAGE_ANNOTATIONS,
@@ -33,6 +24,15 @@ from jmsish.codec.message.sections import (
     Header,
     encode_header,
     encode_symbolic,
+)
+from jmsish.codec.message.send_template import (
+    SendSettings,
+    SendTemplate,
+    annotations_section,
+    encode_send_header,
+    escape_format,
+    jms_annotations,
+    pack_time,
 )
 from jmsish.destination import Destination, Prefixes, wire_name
 from jmsish.message import BytesMessage, Message, TextMessage, body_to_message
@@ -45,8 +45,8 @@ _TEXT_MESSAGE = TextMessage.type_code
 _NO_PREFIXES = ("", "")
 _MODES = {int(mode): mode for mode in DeliveryMode}
 
-_LAYOUTS: dict[tuple[Any, ...], Layout] = {}
-_LAYOUTS_LIMIT = 512
+_TEMPLATES: dict[tuple[Any, ...], SendTemplate] = {}
+_TEMPLATES_LIMIT = 512
 
 
 def encode_for_send(
@@ -84,15 +84,15 @@ def encode_for_send(
             message.type_code, id_size, not timestamp, destination.name, destination.kind_byte, prefixes, delivery_mode,
             priority, ttl, jmsx_user_id, content_type, reply_to and (reply_to.name, reply_to.kind_byte),
         )  # fmt: skip
-        layout = _LAYOUTS.get(key)
-        if layout is None:
-            if len(_LAYOUTS) >= _LAYOUTS_LIMIT:
-                _LAYOUTS.clear()
+        template = _TEMPLATES.get(key)
+        if template is None:
+            if len(_TEMPLATES) >= _TEMPLATES_LIMIT:
+                _TEMPLATES.clear()
             settings = SendSettings(
                 destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id, content_type, reply_to
             )
-            layout = _LAYOUTS[key] = Layout(message.type_code, settings, id_size, bool(timestamp))
-        head = layout.fill(id_bytes, timestamp, expiration)
+            template = _TEMPLATES[key] = SendTemplate(message.type_code, settings, id_size, bool(timestamp))
+        head = template.fill(id_bytes, timestamp, expiration)
         if message._properties:
             head += _application_property_section(message._properties)
         payload = head + encode_body(*message._outgoing_body())
@@ -236,7 +236,7 @@ class MessageTemplate:
 
     __slots__ = (
         "_id_prefix",
-        "_layouts",
+        "_templates",
         "_number_end",
         "_number_start",
         "_settings",
@@ -262,7 +262,7 @@ class MessageTemplate:
         self._stamped = stamped
         self._id_prefix = None if id_prefix is None else id_prefix.encode()
         # Keyed by message type and ID length, so it stays small.
-        self._layouts: dict[tuple[int, int], Layout] = {}
+        self._templates: dict[tuple[int, int], SendTemplate] = {}
         # A bytes %-format for a whole TextMessage with a body of under 256 bytes. It contains the length of the message
         # ID, so it is valid only for sequence numbers in range(_number_start, _number_end).
         self._text_format = b""
@@ -286,8 +286,10 @@ class MessageTemplate:
     def _build_text_format(self, number: int) -> None:
         prefix, digits = self._id_prefix, len(str(number))
         if prefix is not None and number > 0:
-            layout = Layout(_TEXT_MESSAGE, self._settings, len(prefix) + digits, True, escape_format(prefix) + b"%d")
-            self._text_format = layout.format + b"\x00Sw\xa1%c%b"
+            template = SendTemplate(
+                _TEXT_MESSAGE, self._settings, len(prefix) + digits, True, escape_format(prefix) + b"%d"
+            )
+            self._text_format = template.format + b"\x00Sw\xa1%c%b"
             self._number_start, self._number_end = 10 ** (digits - 1), 10**digits
 
     def encode(self, body: Any, number: int, now: int) -> bytes:
@@ -301,8 +303,8 @@ class MessageTemplate:
         prefix = self._id_prefix
         message_id = b"" if prefix is None else b"%b%d" % (prefix, number)
         key = (type_code, len(message_id))
-        layout = self._layouts.get(key)
-        if layout is None:
+        template = self._templates.get(key)
+        if template is None:
             size = -1 if prefix is None else len(message_id)
-            layout = self._layouts[key] = Layout(type_code, self._settings, size, self._stamped)
-        return layout.fill(message_id, now, now + self._ttl)
+            template = self._templates[key] = SendTemplate(type_code, self._settings, size, self._stamped)
+        return template.fill(message_id, now, now + self._ttl)

@@ -4,7 +4,8 @@ The engine validates each incoming frame first and decides what may be sent. Two
 
 - Only complete, single-frame deliveries are left pending in Proton. They are flushed before any other operation, so
   that whatever Proton writes next belongs to that operation.
-- A pointer is removed from these tables before the call that frees it. Settling a delivery frees it.
+- Proton's pointers are kept in ``_Session`` and ``_Link`` records, and each is removed from its record before the call
+  that frees it. Settling a delivery frees its pointer.
 
 Where Proton cannot hold a value *exactly*, its frame is *patched*: the field is replaced by its *native* encoding, from
 jmsish's own codec. Integer keys are the positions of such fields in a performative (AMQP 2.7). See
@@ -44,7 +45,7 @@ from jmsish.engine.native.session import EngineSession
 from jmsish.engine.proton import bindings as pn
 from jmsish.engine.proton import values
 from jmsish.engine.proton.bindings import Pointer
-from jmsish.engine.proton.patching import FIELDS_OFFSET, patch_frame, patch_list, split_fields
+from jmsish.engine.proton.frame_patching import FIELDS_OFFSET, patch_frame, patch_list, split_fields
 from jmsish.engine.proton.transport import ProtonTransport
 
 _MASK = 0xFFFFFFFF

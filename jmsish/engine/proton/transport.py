@@ -11,7 +11,7 @@ from jmsish.codec.frames import AMQP_HEADER, HEADER
 from jmsish.codec.performatives import NAMES
 from jmsish.engine.proton import bindings as pn
 from jmsish.engine.proton.bindings import Pointer
-from jmsish.engine.proton.patching import FIELDS_OFFSET
+from jmsish.engine.proton.frame_patching import FIELDS_OFFSET
 
 _BUFFER_SIZE = 8192  # The initial size of Proton's own buffers.
 

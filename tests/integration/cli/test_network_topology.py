@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import pytest
 
 import jmsish
-from jmsish.cli.topology import drawing, network_render
+from jmsish.cli.topology import network_render, render_primitives
 from jmsish.cli.topology.network import Address, LinkRoute, Network, Router, read
 from jmsish.testing import RouterNetwork
 from tests.support.cli.commands import Run
@@ -150,12 +150,12 @@ def test_boxes_fit_without_overlap(seed: int) -> None:
         apart = one.x + one.width <= other.x or other.x + other.width <= one.x
         assert apart or one.y + one.height <= other.y or other.y + other.height <= one.y
     for box in boxes:
-        assert 0 <= box.x and box.x + box.width <= picture.width and drawing.TOP <= box.y + 1e-6
+        assert 0 <= box.x and box.x + box.width <= picture.width and render_primitives.TOP <= box.y + 1e-6
         assert box.y + box.height <= picture.height
         for first, second in box.lines:
             assert (
-                drawing._display_width(first) + drawing._display_width(second)
-            ) * drawing.CHAR_WIDTH + 2 * drawing.PADDING <= box.width
+                render_primitives._display_width(first) + render_primitives._display_width(second)
+            ) * render_primitives.CHAR_WIDTH + 2 * render_primitives.PADDING <= box.width
 
 
 @pytest.mark.parametrize("seed", range(3))

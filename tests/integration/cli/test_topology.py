@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import pytest
 
 import jmsish
-from jmsish.cli.topology import broker_render, drawing
+from jmsish.cli.topology import broker_render, render_primitives
 from jmsish.cli.topology.broker import Binding, Exchange, Queue, Topology
 from tests.support.cli.commands import Run, RunFailing
 
@@ -126,8 +126,8 @@ def test_svg_has_no_overlaps(seed: int) -> None:
         assert 0 <= box.x and box.x + box.width <= picture.width and box.y + box.height <= picture.height
         for first, second in box.lines:
             assert (
-                drawing._display_width(first) + drawing._display_width(second)
-            ) * drawing.CHAR_WIDTH + 2 * drawing.PADDING <= box.width
+                render_primitives._display_width(first) + render_primitives._display_width(second)
+            ) * render_primitives.CHAR_WIDTH + 2 * render_primitives.PADDING <= box.width
     left = max(box.x + box.width for box in exchanges)
     right, start = min(box.x for box in queues), min(box.x for box in exchanges)
     for curve in picture.curves:

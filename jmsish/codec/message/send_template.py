@@ -1,4 +1,4 @@
-"""Layouts: pre-encoded header, annotations and properties sections, as templates for the bytes ``%`` operator.
+"""Send templates: pre-encoded header, annotations and properties sections, filled in with the bytes ``%`` operator.
 
 A producer's messages usually differ only in ID, times and body, so everything else is encoded once.
 """
@@ -62,7 +62,7 @@ def escape_format(data: bytes) -> bytes:
 
 
 class SendSettings(NamedTuple):
-    """The producer settings and message headers that are encoded in the fixed part of a :class:`Layout`."""
+    """The producer settings and message headers that are encoded in the fixed part of a :class:`SendTemplate`."""
 
     destination: Destination
     prefixes: Prefixes
@@ -74,7 +74,7 @@ class SendSettings(NamedTuple):
     reply_to: Destination | None = None
 
 
-class Layout:
+class SendTemplate:
     """A %-format for the header, annotations and properties, with placeholders for the ID and times."""
 
     __slots__ = ("_has_id", "_stamped", "_ttl", "format")
@@ -102,7 +102,7 @@ class Layout:
         self.format = escape_format(head) + b"".join([part.format for part in parts])
 
     def fill(self, message_id: bytes, timestamp: int, expiration: int) -> bytes:
-        """Return one message's header, annotations and properties. An ID or time that the layout lacks is ignored."""
+        """Return one message's header, annotations and properties. An ID or time that the template lacks is ignored."""
         if self._has_id and self._stamped and not self._ttl:
             return self.format % (message_id, pack_time(timestamp))
         times: tuple[bytes, ...] = (pack_time(expiration),) if self._ttl else ()
