@@ -27,6 +27,7 @@ from jmsish.client.reattach import ReattachPolicy, redirect_hint
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
 from jmsish.client.vendors import activemq, rabbitmq, servicebus
+from jmsish.codec import DecodeError
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import Reader, delivery_count_of, split_header
 from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError
@@ -171,6 +172,11 @@ class ClientConsumer:
     def _is_durable(self) -> bool:
         return self.subscription is not None and self.subscription.durable
 
+    @property
+    def keeps_unread(self) -> bool:
+        """Whether a requeue must leave the buffer as it is."""
+        return self.link_replaced or (self.redelivers_locally and not self.closing)
+
     def check(self) -> None:
         """Raise if the consumer is closed or has failed."""
         if self.closed:
@@ -287,7 +293,7 @@ class ClientConsumer:
             prefetch = min(prefetch, (self._delivered_count - self.unsettled) // ACKS_PER_PREFETCHED_MESSAGE)
             if has_sibling:
                 prefetch = 0
-        if prefetch <= 0:
+        if prefetch <= 0 or (has_sibling and self.redelivers_locally):  # It could not hand unread messages over.
             return 1 if self._has_demand or (self.listening and session.dispatching is not self) else 0
         if has_sibling:
             return min(self._sibling_window, prefetch) if self._has_demand or self.listening else 0
@@ -409,6 +415,8 @@ class ClientConsumer:
         failure = JMSError(f"{self.label}: the broker sent {reason}", scope="link", condition=MESSAGE_SIZE_EXCEEDED)
         if body is not None and body.delivery is delivery:
             body.fail(failure)
+        if self.redelivers_locally and self.in_transaction and self.session.controller is not None:
+            self.session.controller.set_rollback_only(failure)  # The commit could no longer accept its messages.
         self._fail_and_report(failure)
 
     # Receiving
@@ -541,7 +549,8 @@ class ClientConsumer:
 
     def _release_idle_siblings(self) -> Procedure[None]:
         """Requeue the messages that idle siblings have prefetched, so that this consumer can get them."""
-        idle = [sibling for sibling in self.session.siblings(self) if sibling.buffer and not sibling.listening]
+        siblings = self.session.siblings(self)
+        idle = [other for other in siblings if other.buffer and not (other.listening or other.redelivers_locally)]
         if idle:
             yield from self.session.requeue(idle, self.session.connection.request_deadline())
 
@@ -638,7 +647,10 @@ class ClientConsumer:
     def buffer_again(self, delivery: Delivery) -> None:
         """Put a failed, unsettled message at the front of the buffer, with a higher delivery count."""
         self.unsettled -= 1
-        self._buffer_redelivery(delivery, delivery_count_of(delivery.payload) + 1)
+        try:
+            self._buffer_redelivery(delivery, delivery_count_of(delivery.payload) + 1)
+        except DecodeError:  # Received with `include_unreadable`.
+            self.buffer.appendleft(delivery)
         self.session.schedule_listener(self)
 
     def redeliver_keeping_buffer(self, delivery: Delivery, failed_alone: bool) -> Procedure[None]:

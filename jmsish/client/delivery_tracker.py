@@ -408,7 +408,7 @@ class DeliveryTracker:
         """
         failed_set = set(failed)
         unread = [
-            delivery for consumer in consumers if not consumer.link_replaced for delivery in consumer.take_unread()
+            delivery for consumer in consumers if not consumer.keeps_unread for delivery in consumer.take_unread()
         ]
         trace = self.session.connection.trace
         for delivery in sorted([*failed_set, *unread], key=self.arrival_order):

@@ -228,13 +228,13 @@ class ClientSession:
                 del self._consumers_by_source[consumer.source_key]
 
     def siblings(self, consumer: ClientConsumer) -> list[ClientConsumer]:
-        """Return the session's other consumers of the same queue, which release their buffers for this one.
+        """Return the session's other consumers of the same queue.
 
         The list is empty for a browser, and if the `cancel_on_commit` option is "never".
         """
         if consumer.browsing or self.connection.options.cancel_on_commit == "never":
             return []
-        return [other for other in self._consumers_of([consumer.source_key]) if other is not consumer]
+        return [other for other in self._consumers_by_source.get(consumer.source_key, ()) if other is not consumer]
 
     def has_sibling(self, consumer: ClientConsumer) -> bool:
         """Return whether a registered consumer has siblings, in constant time."""

@@ -90,3 +90,35 @@ def test_streaming_consumer_returns_messages_to_the_broker():
     peer, session, _ = receive_two_of_three(AcknowledgeMode.CLIENT, stream_threshold=100_000)
     peer.run(session.recover())
     assert peer.take_log()[:3] == ["drain", "failed 0-1", "released 2"]
+
+
+def test_idle_consumer_takes_no_more_messages_from_its_sibling():
+    peer, session, first = receive_two_of_three()
+    second = peer.consumer(session)
+    assert peer.take_log() == ["drain", "attach"]
+    peer.enqueue(4, first=4)
+    assert receive(peer, second, 2) == [("m4", 1), ("m5", 1)]
+    assert receive(peer, first, 3) == [("m3", 1), ("m6", 1), ("m7", 1)]
+    assert [link.credit for link in peer.links] == [0, 0]
+
+
+def test_oversized_message_fails_the_commit():
+    """The link ends, so the broker would commit the sends and requeue the received messages."""
+    peer, session, _ = receive_two_of_three(max_message_size=1000)
+    peer.links[0].remote_max_message_size = 0  # Classic ignores the limit.
+    peer.messages.append(bytes(2000))
+    assert peer.take_log() == ["detach"]
+    with pytest.raises(jmsish.TransactionRolledBackError, match="max_message_size"):
+        peer.run(session.commit())
+    assert "commit" not in peer.take_log()
+
+
+def test_unreadable_header_is_redelivered_unchanged():
+    peer, session, consumer = receive_two_of_three()
+    consumer.include_unreadable = True
+    malformed = b"\x00Sp\xc0"
+    peer.messages.append(malformed)
+    peer.pump()
+    assert receive(peer, consumer, 2) == [("m3", 1), (malformed, 0)]
+    peer.run(session.rollback())
+    assert receive(peer, consumer, 4) == [("m1", 2), ("m2", 2), ("m3", 2), (malformed, 0)]
