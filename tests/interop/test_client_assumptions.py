@@ -176,6 +176,30 @@ class TestReceiving:
         connection.close()
         assert drain_queue(server.url, queue) == []
 
+    @java_brokers
+    def test_idle_consumer_does_not_starve_its_sibling(self, server, connection, queue):
+        session = connection.create_session(transacted=True)
+        idle, busy = session.create_consumer(queue), session.create_consumer(queue)
+        for consumer in (busy, idle, busy):
+            fill(server.url, queue, BODIES[:4])
+            assert receive(consumer, 4) == BODIES[:4]
+            session.commit()
+
+    @on_brokers("classic")
+    def test_commit_fails_after_an_oversized_message_ended_the_link(self, server, queue):
+        """Classic ignores the size limit, and forgets a transaction's acceptances when their link ends."""
+        fill(server.url, queue, ["small"])
+        with jmsish.connect(server.url, max_message_size=4000) as connection:
+            session = connection.create_session(transacted=True)
+            consumer = session.create_consumer(queue)
+            assert receive(consumer, 1) == ["small"]
+            fill(server.url, queue, ["x" * 9000])
+            with pytest.raises(jmsish.JMSError, match="max_message_size"):
+                consumer.receive(timeout=TIMEOUT)
+            with pytest.raises(jmsish.TransactionRolledBackError):
+                session.commit()
+        assert drain_queue(server.url, queue, 2) == ["small", "x" * 9000]
+
     @on_brokers("artemis")
     @pytest.mark.parametrize("transacted", [False, True])
     def test_large_messages_keep_their_order_after_redelivery(self, server, connection, queue, transacted):

@@ -28,6 +28,6 @@ def test_demo_keeps_order_and_delivery_counts(server, engine, monkeypatch):
 @pytest.mark.slow
 @on_brokers("classic")
 def test_demo_loses_nothing(server):
-    """Order is not checked, because Classic keeps a released message for the link that released it."""
+    """Order is not checked, because the demo has two consumers and Classic does not move messages between them."""
     summary = run_demo(server)
-    assert summary["lost"] == summary["doubled"] == 0
+    assert summary["lost"] == summary["doubled"] == summary["left_over"] == 0
