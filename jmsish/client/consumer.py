@@ -415,8 +415,7 @@ class ClientConsumer:
         failure = JMSError(f"{self.label}: the broker sent {reason}", scope="link", condition=MESSAGE_SIZE_EXCEEDED)
         if body is not None and body.delivery is delivery:
             body.fail(failure)
-        if self.redelivers_locally and self.in_transaction and self.session.controller is not None:
-            self.session.controller.set_rollback_only(failure)  # The commit could no longer accept its messages.
+        self._prevent_partial_commit(failure)
         self._fail_and_report(failure)
 
     # Receiving
@@ -832,10 +831,22 @@ class ClientConsumer:
         subscriptions = self.session.connection.subscriptions
         if self.link is not None and self.link.attached:
             self.link.detach(closed=not self._is_durable)  # Closing the link would delete a durable subscription.
+            if self.in_transaction:  # Only a new consumer of the same subscription forces this.
+                text = f"{self.subscription} was reopened before its messages were committed: commit first"
+                self._prevent_partial_commit(JMSError(text, scope="transaction"))
             if self.subscription is not None:
                 self.session.detaching.add(self)
                 subscriptions.track_detach(self.subscription, self.detached)
         subscriptions.unregister(self)
+
+    def _prevent_partial_commit(self, reason: JMSError) -> None:
+        """Make the commit fail if the broker forgets this link's part of the transaction now that it has ended.
+
+        ActiveMQ Classic does. It would commit the sends and redeliver the received messages.
+        """
+        controller = self.session.controller
+        if self.in_transaction and controller is not None and self.session.connection.profile.name == "activemq":
+            controller.set_rollback_only(reason)
 
 
 def _insert_by_priority(buffer: deque[Delivery], delivery: Delivery) -> None:

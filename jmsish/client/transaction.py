@@ -313,7 +313,8 @@ class TransactionController:
         """Wait for a transaction, declaring a new one if the last was lost before it had any work.
 
         Return without one if `loss` is set. The wait times out at `deadline` or after `request_timeout`, whichever
-        comes first. During an outage, closing the owner of `waiter` (by default the session) also ends it.
+        comes first. While waiting to reconnect, raise `IllegalStateError` if the session or consumer that `waiter`
+        belongs to is closed. `waiter` defaults to the session's.
         """
         connection = self._connection
         while True:

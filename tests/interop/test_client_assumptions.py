@@ -2,6 +2,7 @@
 
 import io
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -186,10 +187,11 @@ class TestReceiving:
             session.commit()
 
     @on_brokers("classic")
-    def test_commit_fails_after_an_oversized_message_ended_the_link(self, server, queue):
+    @pytest.mark.parametrize("stream_threshold", [None, 100_000])
+    def test_commit_fails_after_an_oversized_message_ended_the_link(self, server, queue, stream_threshold):
         """Classic ignores the size limit, and forgets a transaction's acceptances when their link ends."""
         fill(server.url, queue, ["small"])
-        with jmsish.connect(server.url, max_message_size=4000) as connection:
+        with jmsish.connect(server.url, max_message_size=4000, stream_threshold=stream_threshold) as connection:
             session = connection.create_session(transacted=True)
             consumer = session.create_consumer(queue)
             assert receive(consumer, 1) == ["small"]
@@ -360,6 +362,25 @@ class TestTransactions:
             assert message.body == "order"
             session.commit() if transacted else message.acknowledge()
             session.unsubscribe("audit")
+
+    def test_reopening_a_durable_consumer_never_duplicates_a_send(self, server, queue):
+        """Classic forgets what the old link received, so there the commit must fail."""
+        topic = jmsish.Topic(f"topic-{queue.name}")
+        with jmsish.connect(server.url, client_id=queue.name) as connection:
+            session = connection.create_session(transacted=True)
+            producer = session.create_producer(queue)
+            with session.create_durable_consumer(topic, "audit") as consumer:
+                fill(server.url, topic, ["order"])
+                producer.send(receive(consumer, 1)[0])
+            with session.create_durable_consumer(topic, "audit") as consumer:
+                with suppress(jmsish.TransactionRolledBackError):
+                    session.commit()
+                fill(server.url, topic, ["last"])
+                while (body := receive(consumer, 1)[0]) != "last":
+                    producer.send(body)
+                session.commit()
+            session.unsubscribe("audit")
+        assert drain_queue(server.url, queue, 1) == ["order"]
 
     def test_sessions_of_a_connection_are_independent(self, server, connection, queue):
         sessions = [connection.create_session(transacted=True) for _ in range(3)]
