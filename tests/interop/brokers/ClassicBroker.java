@@ -68,7 +68,7 @@ public class ClassicBroker {
         authentication.setAnonymousAccessAllowed(true);
         broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(new Permissions())});
 
-        broker.addConnector("amqp://127.0.0.1:" + arguments[0] + "?transport.transformer=jms");
+        broker.addConnector("amqp://127.0.0.1:" + arguments[0] + "?transport.transformer=jms&transport.tcpNoDelay=true");
         broker.start();
         broker.waitUntilStarted();
         System.out.println("broker ready");
