@@ -50,7 +50,7 @@ class Connector:
 
     @property
     def role(self) -> str:
-        """``"normal"``, ``"inter-router"`` or ``"edge"``."""
+        """``"normal"`` to a broker, ``"inter-router"`` between interior routers, or ``"edge"`` from an edge router."""
         return self._connector.role
 
     @property
@@ -90,7 +90,7 @@ class Router:
 
     @property
     def mode(self) -> str:
-        """``"interior"`` or ``"edge"``."""
+        """``"interior"`` if other routers can connect to it, or ``"edge"`` if it connects to one interior router."""
         return self._node.mode
 
     @property

@@ -119,7 +119,7 @@ class MessageProducer(BaseProducer, Closeable):
             raise rejection
 
     def _flush_with_deadline(self, has_callback: bool) -> None:
-        """Schedule a write within ``send_timeout``, in case the broker has stopped reading."""
+        """Write the output now or in a later batch. A write blocks for at most ``send_timeout``."""
         driver = self._session._driver
         deadline = self._core.session.connection.send_deadline()
         write = driver.flush_soon if self._session._core.controller is None else driver.linger

@@ -1,7 +1,7 @@
 """Timers, and long jobs that run in batches so that other connections stay responsive.
 
 One event, such as a disposition, a closing connection or an expiry timer, can affect 100,000 messages. Such work is a
-*job*. Each call of `Broker.step` spends one or two milliseconds on jobs, shared among all of them. While work remains,
+*job*. Each call of `Broker.step` spends a few milliseconds on jobs, shared among all of them. While work remains,
 `Broker.unfinished` is true, and the driver reads new input before it calls the next step.
 """
 
@@ -14,7 +14,7 @@ from itertools import count
 from typing import Final, Protocol
 
 BATCH_SIZE: Final = 1000
-"""The *budget*: how many messages all jobs together may process in one step. One takes one to four microseconds."""
+"""The *budget*: how many messages all jobs together may process in one step, at 1 to 4 µs per message."""
 
 MIN_BATCH: Final = 50
 """Smallest share of the budget, in messages, that a job gets when several are running."""

@@ -304,7 +304,9 @@ class GroupSettings:
     may_freeze: bool = True
     may_purge: bool = True
     may_manage: bool | None = None
-    """None allows basic management if ``sources`` and ``targets`` include ``$management``; policy changes need True."""
+    """Access to the management node. None allows it if ``sources`` and ``targets`` include ``$management``. True always
+    allows it, and also permits changing the policy and closing connections.
+    """
 
     def to_mapping(self) -> dict[str, Any]:
         """Return the settings in configuration format."""

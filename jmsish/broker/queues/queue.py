@@ -340,8 +340,7 @@ class Queue:
             self.host.wake(self)
 
     def wake_idle(self) -> None:
-        """Request a dispatch that also serves the *idle* consumers: those that last found no message they could take.
-        """
+        """Request a dispatch that also serves *idle* consumers, which last found no message they could take."""
         self.has_new_messages = True
         if not self.dirty:
             self.dirty = True

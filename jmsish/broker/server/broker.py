@@ -32,7 +32,7 @@ from jmsish.broker.management.query import QueryRunner
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.persistence.catalog import Catalog
-from jmsish.broker.persistence.operations import OperationWriter
+from jmsish.broker.persistence.operation_writer import OperationWriter
 from jmsish.broker.persistence.recovery import Recovery
 from jmsish.broker.queues.dispatch import reset_dispatch, serve
 from jmsish.broker.queues.entries import Entry

@@ -82,7 +82,7 @@ class Handshake:
         self._events: list[Event] = []
         self._rounds = 0
         self._pending_rejection: Verdict | None = None
-        """The rejection to send once the client has responded to the error challenge."""
+        """A rejection that waits for the client's response. OAuth first explains a failure in one last challenge."""
         self._is_server = server
         self._exchange: ServerMechanism | None = None
         self._chosen: ClientMechanism | None = None

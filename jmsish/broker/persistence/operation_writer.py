@@ -22,7 +22,10 @@ If a send or commit exceeds it, the broker stops reading from that connection un
 
 
 class OperationWriter:
-    """Turns sends and commits into journal operations. A *post* is one message with the node that it is sent to."""
+    """Submits each send or commit to the store as one atomic `Operation`, and confirms it after the sync.
+
+    A *post* is one message with the node that it is sent to.
+    """
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
