@@ -15,6 +15,8 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support.rerun_skipped import pytest_addoption, pytest_configure  # noqa: F401
+
 SUPPRESSED = [HealthCheck.too_slow, HealthCheck.data_too_large]
 
 settings.register_profile(

@@ -62,7 +62,8 @@ def test_new_pickles_name_only_stable_modules():
 
     class Recorder(pickle.Unpickler):
         def find_class(self, module, name):
-            modules.add(module)
+            if (module, name) != ("builtins", "getattr"):  # Python 3.11.2 pickles enum members with it
+                modules.add(module)
             return super().find_class(module, name)
 
     for name, value in samples():
