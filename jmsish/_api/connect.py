@@ -17,12 +17,12 @@ from jmsish.client.telemetry import resolve_telemetry
 from jmsish.drivers.transports.proxy import proxy_from_environment
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.websocket import ClientWebSocket, WebSocketCodec
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.incoming_stream import STREAM_FRAME, STREAM_WINDOW
-from jmsish.engine.native.session import INCOMING_WINDOW
-from jmsish.engine.native.window_sharing import SHARED_WINDOWS
+from jmsish.engine.connection import Engine
+from jmsish.engine.incoming_stream import STREAM_FRAME, STREAM_WINDOW
 from jmsish.engine.selection import load_backend
+from jmsish.engine.session import INCOMING_WINDOW
 from jmsish.engine.trace import engine_class
+from jmsish.engine.window_sharing import SHARED_WINDOWS
 from jmsish.options import ConnectionTarget, Proxy
 
 

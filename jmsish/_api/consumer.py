@@ -12,7 +12,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
 from jmsish.destination import Destination
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError, InvalidDestinationError, MessageFormatError
 from jmsish.message import Message, StreamMessage
 from jmsish.message.values import check_body_type

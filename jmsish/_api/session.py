@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from jmsish._api.base import FactoryMethods
 from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.session import ClientSession
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
 from jmsish.modes import AcknowledgeMode

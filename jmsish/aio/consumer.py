@@ -11,7 +11,7 @@ from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
 from jmsish._api.listeners import check_listener
 from jmsish.aio.closing import Closeable
 from jmsish.client.consumer import ClientConsumer
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
 

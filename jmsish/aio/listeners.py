@@ -16,7 +16,7 @@ from jmsish.drivers.client.aio_callbacks import is_cancelled
 from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import log_exception
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.message import Message
 

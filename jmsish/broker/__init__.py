@@ -17,7 +17,7 @@ from jmsish.broker.security.admission import Denials, VhostDenials
 from jmsish.broker.security.permissions import Permissions
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import ServerConnection
-from jmsish.broker.store import StoreError
+from jmsish.broker.store_records import StoreError
 from jmsish.sasl.oauth import read_bearer
 
 Grant = Permissions  # the name in 0.1.0

@@ -36,9 +36,9 @@ from jmsish.codec.performatives import Open
 from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.destination import Destination, Prefixes
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.connection import Engine
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,

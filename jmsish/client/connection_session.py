@@ -9,8 +9,8 @@ from jmsish.client.errors import error_from_peer
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure, StepFuture, complete, fail
 from jmsish.codec.states import AmqpError
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError
 
 

@@ -33,8 +33,8 @@ from jmsish.codec.message import Reader, delivery_count_of, split_header
 from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError
 from jmsish.codec.termini import Target
 from jmsish.destination import Destination, wire_name
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
 from jmsish.errors import (
     IllegalStateError,
     InvalidDestinationError,

@@ -33,7 +33,7 @@ from jmsish.codec.states import (
     Rejected,
     TransactionalState,
 )
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, MessageFormatError
 from jmsish.message import BytesMessage, decode_message
 from jmsish.modes import AcknowledgeMode

@@ -10,8 +10,8 @@ from concurrent.futures import Future
 
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure, StepFuture, complete, fail
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.profiles.profile import DRAIN
 

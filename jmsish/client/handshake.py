@@ -6,7 +6,7 @@ from jmsish.client.vendors.rabbitmq import VHOST_PREFIX, offers_rabbitmq_mechani
 from jmsish.codec.conditions import PeerLimitError
 from jmsish.codec.performatives import Open
 from jmsish.destination import Prefixes
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.errors import ConnectionLostError, InvalidClientIDError
 from jmsish.options import ConnectionOptions
 from jmsish.profiles import PROFILES, Profile, recognise

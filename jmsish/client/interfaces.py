@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from jmsish.client.operations import CallbackQueue, Procedure, ReconnectWaiter
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.errors import JMSError
 from jmsish.options import ConnectionOptions
 from jmsish.profiles import Profile

@@ -10,7 +10,7 @@ from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.states import ACCEPTED, RELEASED, DeliveryState, Modified
 from jmsish.codec.termini import CONFIGURATION, UNSETTLED_STATE, Source, Target
 from jmsish.destination import Destination
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from jmsish.errors import JMSError
 from jmsish.profiles.profile import MODIFIED, Profile
 from jmsish.types import Described, ULong

@@ -17,8 +17,8 @@ from jmsish.client.vendors import rabbitmq
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source
 from jmsish.destination import Destination, wire_name
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,

@@ -14,9 +14,9 @@ from jmsish.client.operations import Procedure, StepFuture, complete, fail
 from jmsish.client.transaction import TransactionController
 from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Coordinator
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.message import Message
 

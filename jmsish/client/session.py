@@ -28,8 +28,8 @@ from jmsish.client.transaction import TransactionController
 from jmsish.client.vendors import servicebus
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.session import EngineSession
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,

@@ -14,8 +14,8 @@ from jmsish.codec import encode, encode_described
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import ACCEPTED
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.engine.link import Link
+from jmsish.engine.transfers import OutgoingStream
 from jmsish.errors import ConnectionLostError, IllegalStateError, SendRejectedError
 from jmsish.message.fields import DATA
 

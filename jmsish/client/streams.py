@@ -24,13 +24,13 @@ from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import FOOTER, section_at
 from jmsish.codec.states import ACCEPTED
-from jmsish.engine.native.incoming_stream import IncomingStream
+from jmsish.engine.incoming_stream import IncomingStream
 from jmsish.errors import IllegalStateError, JMSError, MessageFormatError
 from jmsish.message.fields import CONTENT_TYPE, DATA, MESSAGE_TYPE, OCTET_STREAM
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
-    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.delivery import Delivery
 
 BYTES_MESSAGE = 3
 _VBIN8, _VBIN32 = 0xA0, 0xB0

@@ -11,7 +11,7 @@ from typing import Any
 from jmsish.client.operations import CallbackQueue
 from jmsish.codec.message import MESSAGE_ID, delivery_count_of, peek_properties
 from jmsish.destination import Destination
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 
 _log = logging.getLogger("jmsish.trace")
 

@@ -36,9 +36,9 @@ from jmsish.codec.message import MESSAGE_ID, peek_properties
 from jmsish.codec.states import ACCEPTED, Accepted, AmqpError, Declared, Rejected, TransactionalState
 from jmsish.codec.termini import Coordinator, Source
 from jmsish.codec.transactions import ENCODED_DECLARE, encode_discharge
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 from jmsish.errors import (
     ConnectionLostError,
     JMSError,

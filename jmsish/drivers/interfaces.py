@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.errors import JMSError
 from jmsish.options import ConnectionTarget
 from jmsish.sasl.negotiation import DeferredStep, Verdict

@@ -175,7 +175,7 @@ class EmbeddedBroker:
         else:
             options.update(profile=self._profile, available_memory=available_memory())
             if self._store is not None:
-                from jmsish.embedded.store import open_broker  # only a store needs a Python built with sqlite3
+                from jmsish.embedded.store_thread import open_broker  # only a store needs a Python built with sqlite3
 
                 return open_broker(
                     self._store, lambda state: create_broker(self._name, config, stored=state, **options)

@@ -1,1 +1,4 @@
-"""AMQP 1.0 protocol engines. They turn bytes into events and method calls into bytes, without any I/O."""
+"""The AMQP 1.0 state machines for connections, sessions and links. They turn bytes into events, without any I/O.
+
+Both engines run on them. The native engine frames with ``backend.py``, and the Proton engine with ``proton/``.
+"""

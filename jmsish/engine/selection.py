@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from jmsish.engine.native.backend import BackendFactory, NativeBackend
+from jmsish.engine.backend import BackendFactory, NativeBackend
 
 ENGINES = ("native", "proton")
 

@@ -16,7 +16,7 @@ from typing import Any
 
 from jmsish.codec.decoder import DecodeError, decode
 from jmsish.codec.frames import AMQP_HEADER, SASL_HEADER, name_foreign_protocol
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.types import Array, Described, Symbol
 
 _TERMINUS = "address durable expiry-policy timeout dynamic dynamic-node-properties"

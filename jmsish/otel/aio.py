@@ -9,7 +9,7 @@ from jmsish._api.arguments import Duration
 from jmsish.aio.consumer import Listener, MessageConsumer
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Acknowledger, Session
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import BaseTracedConsumer, BaseTracedProducer, settlement_span
 from jmsish.otel.telemetry import Telemetry

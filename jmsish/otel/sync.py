@@ -6,7 +6,7 @@ from typing import Any
 
 from jmsish._api.arguments import Duration
 from jmsish._api.listeners import check_sync_listener
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import BaseTracedConsumer, BaseTracedProducer, settlement_span
 from jmsish.otel.telemetry import Telemetry

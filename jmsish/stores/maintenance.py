@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from jmsish.broker.store import StoreError
+from jmsish.broker.store_records import StoreError
 from jmsish.stores.sqlite import (
     LOG_NAME,
     check_log,

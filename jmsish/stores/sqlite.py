@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 from zlib import crc32
 
-from jmsish.broker.store import Changes, MessageRecord, StoredState, StoreError
+from jmsish.broker.store_records import Changes, MessageRecord, StoredState, StoreError
 from jmsish.stores.wal import find_damage
 
 FILE_NAME: Final = "store.db"

@@ -15,7 +15,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client import shutdown
 from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import log_exception
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.message import Message
 

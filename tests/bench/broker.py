@@ -11,7 +11,7 @@ from jmsish.broker.server.broker import Broker
 from jmsish.codec.states import ACCEPTED, TransactionalState
 from jmsish.codec.termini import Coordinator, Source
 from jmsish.codec.transactions import Declare, Discharge, encode_control
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from tests.bench import report
 from tests.bench.clients.profilers import Sampler
 from tests.bench.clients.protocol import BATCH, PREFETCH

@@ -17,8 +17,8 @@ from typing import Any, Protocol
 from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.link import Link
+from jmsish.engine.connection import Engine
+from jmsish.engine.link import Link
 from tests.bench import report
 from tests.bench.inmemory import payload
 

@@ -12,9 +12,9 @@ from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
 from jmsish.destination import Queue
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
+from jmsish.engine.connection import Engine
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
 from jmsish.types import Described, Symbol, ULong
 
 TEXT = "x" * 100

@@ -29,7 +29,7 @@ from jmsish.codec.message import Header, encode_header
 from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient
 from tests.interop import fetch
 from tests.interop.brokers.artemis import Artemis

@@ -15,7 +15,7 @@ from jmsish.broker.server.broker import Broker
 from jmsish.codec.states import ACCEPTED, TransactionalState
 from jmsish.codec.termini import Coordinator, Source
 from jmsish.codec.transactions import Declare, Discharge, encode_control
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from tests.bench import report
 from tests.bench.depth import allocated
 from tests.bench.inmemory import Peer, payload

@@ -18,7 +18,7 @@ from typing import Any
 from unittest.mock import patch
 
 from jmsish.codec.conditions import INTERNAL_ERROR
-from jmsish.engine.native import connection as engine_module
+from jmsish.engine import connection as engine_module
 from tests.fuzz.bystander import Bystander
 from tests.fuzz.frame_specs import IssuedIds
 from tests.fuzz.inspection import Finding, configuration, sweep

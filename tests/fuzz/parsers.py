@@ -23,7 +23,7 @@ from jmsish.codec.message import AMQP_VALUE, Header, ReceivedMessage, bare_offse
 from jmsish.codec.message.selectors import predicate
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
 from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket, WebSocketFailure
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.engine.selection import load_backend
 from jmsish.errors import InvalidSelectorError, JMSError
 from jmsish.message import read_in

@@ -31,7 +31,7 @@ def serve(directory, max_memory, pipe):
 def doomed_broker(directory, max_memory):
     """Yield a function that waits for the broker's URL, and kill the broker on exit."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["jmsish.embedded.store"])
+    context.set_forkserver_preload(["jmsish.embedded.store_thread"])
     ours, theirs = context.Pipe()
     process = context.Process(target=serve, args=(directory, max_memory, theirs))
     process.start()

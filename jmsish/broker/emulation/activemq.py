@@ -41,7 +41,7 @@ from jmsish.codec.states import (
     Released,
     TransactionalState,
 )
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.profiles.profile import REQUEUES
 
 _PREFIXES: Final = {"queue://": QUEUE, "topic://": TOPIC, "temp-queue://": QUEUE, "temp-topic://": TOPIC}

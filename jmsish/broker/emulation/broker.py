@@ -11,7 +11,7 @@ from jmsish.broker.emulation.artemis import ArtemisConnection, ArtemisNodes
 from jmsish.broker.emulation.broker_j import BrokerJConnection, BrokerJSettlement
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.emulation.profiles import Emulation, find_emulation
+from jmsish.broker.emulation.products import Emulation, find_emulation
 from jmsish.broker.emulation.rabbitmq import (
     QuorumSettlement,
     RabbitMQ3Connection,

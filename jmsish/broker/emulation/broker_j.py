@@ -12,8 +12,8 @@ from jmsish.broker.queues.dispatch import Consumer
 from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.settlement import Settlement
 from jmsish.codec.states import MODIFIED_FAILED, DeliveryState, Rejected, Released, TransactionalState
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.session import EngineSession
 
 
 class BrokerJSettlement(Settlement):

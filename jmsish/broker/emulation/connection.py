@@ -9,7 +9,7 @@ from typing import Any, Final
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.message_parser import EmulatedParser
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.emulation.profiles import Emulation
+from jmsish.broker.emulation.products import Emulation
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
@@ -34,9 +34,9 @@ from jmsish.codec.states import (
 )
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine import events
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 
 _CHECKS_PER_TIMEOUT: Final = 10
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from jmsish.broker.emulation.profiles import Emulation
+from jmsish.broker.emulation.products import Emulation
 from jmsish.broker.queues.entries import Arrival
 from jmsish.broker.queues.message_parser import DEFAULT_PRIORITY, HIGHEST_PRIORITY, MessageParser
 from jmsish.codec import decode

@@ -11,7 +11,7 @@ from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import TOPIC, parse_binding
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
-from jmsish.broker.emulation.profiles import Emulation
+from jmsish.broker.emulation.products import Emulation
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.nodes.registry import NodeRegistry, Topic
@@ -19,7 +19,7 @@ from jmsish.broker.nodes.subscriptions import NodeHost
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import INVALID_FIELD
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 
 
 class EmulatedNodes(NodeRegistry):

@@ -25,9 +25,9 @@ from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError, DeliveryState, Modified, Released
 from jmsish.codec.termini import Source, Target
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 
 _SETTLED: Final = 1
 """The sender settle mode in which messages are sent pre-settled."""

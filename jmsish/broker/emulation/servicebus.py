@@ -39,9 +39,9 @@ from jmsish.codec.message import Header, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_after
 from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError, Modified, Rejected, TransactionalState
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 from jmsish.message.fields import AMQP_VALUE, MESSAGE_ID, REPLY_TO
 from jmsish.profiles.shared_access import SAS_TOKEN, WEB_TOKEN, token_expiry
 from jmsish.types import Int, Timestamp

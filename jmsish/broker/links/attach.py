@@ -43,12 +43,12 @@ from jmsish.codec.conditions import (
 )
 from jmsish.codec.states import Accepted, AmqpError, Declared, DeliveryState, Modified, Rejected, Released, UnknownState
 from jmsish.codec.termini import Coordinator, Source, Target
-from jmsish.engine.native.endpoint import LOCAL_OPEN
+from jmsish.engine.endpoint import LOCAL_OPEN
 
 if TYPE_CHECKING:
     from jmsish.broker.links.interfaces import LinkHost, RequestNode
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
 
 
 _log = logging.getLogger("jmsish.broker")

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from jmsish.broker.nodes.registry import Topic
     from jmsish.broker.nodes.subscriptions import SubscriptionSpec
     from jmsish.broker.security.permissions import Permissions
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.link import Link
 
 LINK_DISALLOWED: Final = "link disallowed by local policy"
 SESSION_DISALLOWED: Final = AmqpError(RESOURCE_LIMIT_EXCEEDED, "session disallowed by local policy")

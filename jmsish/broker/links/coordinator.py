@@ -18,8 +18,8 @@ from jmsish.codec.transactions import Declare, Discharge, decode_control
 
 if TYPE_CHECKING:
     from jmsish.broker.links.interfaces import LinkHost
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
 
 CAPABILITIES: Final = ("amqp:local-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn")
 _CREDIT: Final = 1000

@@ -43,8 +43,8 @@ from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, Re
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.freeze import FreezeManager
     from jmsish.broker.links.interfaces import LinkHost
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
 
 
 _log = logging.getLogger("jmsish.broker")

@@ -20,10 +20,10 @@ from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.security.admission import Denials
 from jmsish.broker.security.permissions import Permissions
 from jmsish.codec.states import AmqpError
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.connection import Engine
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 
 if TYPE_CHECKING:
     from jmsish.broker.links.coordinator import ControlLink

@@ -32,15 +32,15 @@ from jmsish.codec.states import (
     TransactionalState,
 )
 from jmsish.codec.termini import Source
-from jmsish.engine.native.delivery import UNSENT
+from jmsish.engine.delivery import UNSENT
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.links.interfaces import LinkHost
     from jmsish.broker.nodes.subscriptions import Subscription
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 
 FRAME_OVERHEAD = 64

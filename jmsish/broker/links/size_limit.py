@@ -30,8 +30,8 @@ from jmsish.codec.states import AmqpError
 from jmsish.types import Symbol, ULong
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
 
 _log = logging.getLogger("jmsish.broker")
 

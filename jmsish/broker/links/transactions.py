@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from jmsish.broker.links.incoming import ParkedDelivery
     from jmsish.broker.links.interfaces import LinkHost
     from jmsish.broker.links.outgoing import OutgoingLink
-    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.delivery import Delivery
 
 ROLLBACK = "amqp:transaction:rollback"
 TIMEOUT = "amqp:transaction:timeout"

@@ -18,7 +18,7 @@ from jmsish.broker.queues.queue import Arrival, Queue
 
 if TYPE_CHECKING:
     from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.link import Link
 
 _log = logging.getLogger("jmsish.broker")
 _PRIORITY = 4

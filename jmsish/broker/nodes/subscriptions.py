@@ -37,7 +37,7 @@ from jmsish.codec.termini import Source
 if TYPE_CHECKING:
     from jmsish.broker.nodes.registry import NodeRegistry
     from jmsish.broker.security.permissions import Permissions
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.link import Link
 
 NEVER: Final = "never"
 SESSION_END: Final = "session-end"

@@ -7,7 +7,7 @@ from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.dynamic import NodeOptions
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.queue import Queue
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 
 Node = Queue | Exchange
 _LinkKey = tuple[str, bool]

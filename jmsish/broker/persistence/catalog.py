@@ -21,7 +21,7 @@ from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.persistence.journal import Journal
 from jmsish.broker.persistence.queue import DELIVERED, QUEUE, StoredQueue
 from jmsish.broker.queues.queue import Queue, QueueHost
-from jmsish.broker.store import DefinitionKey
+from jmsish.broker.store_records import DefinitionKey
 from jmsish.codec.encoder import encode
 from jmsish.errors import IllegalStateError
 

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from jmsish.broker.common.memory_budget import MemoryBudget
-from jmsish.broker.store import Changes, DefinitionKey
+from jmsish.broker.store_records import Changes, DefinitionKey
 
 INDEX_BYTES: Final = 450
 """Bytes of memory that a stored message occupies while its body is only on disk."""

@@ -22,7 +22,7 @@ from jmsish.broker.queues.dead_letters import MAX_ERROR_CHARS
 from jmsish.broker.queues.entries import ACQUIRED, DEAD, Arrival, Block, Entry, History
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue, QueueHost
-from jmsish.broker.store import READY, REJECTED, SCHEDULED, MessageKey, MessageRecord
+from jmsish.broker.store_records import READY, REJECTED, SCHEDULED, MessageKey, MessageRecord
 from jmsish.codec.message import split_header
 from jmsish.codec.states import AmqpError
 

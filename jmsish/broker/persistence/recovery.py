@@ -26,7 +26,7 @@ from jmsish.broker.persistence.queue import DELIVERED, QUEUE, StoredQueue
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.redirects import Redirects
 from jmsish.broker.queues.settlement import REJECTED, Settlement
-from jmsish.broker.store import MessageRecord, StoredState, StoreError
+from jmsish.broker.store_records import MessageRecord, StoredState, StoreError
 from jmsish.codec.decoder import decode
 from jmsish.codec.termini import Source, to_terminus
 

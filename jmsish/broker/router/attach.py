@@ -29,7 +29,7 @@ from jmsish.codec.termini import Coordinator, Source, Target
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.link import Link
 
 
 def accept_link(connection: RouterConnection, link: Link) -> Egress | Ingress | ControlReceiver | RelayIn:

@@ -18,7 +18,7 @@ from jmsish.codec.message.sections import bare_offset, check_order, property_at
 
 if TYPE_CHECKING:
     from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.delivery import Delivery
 
 
 def checks_user_id(connection: RouterLinkHost) -> bool:

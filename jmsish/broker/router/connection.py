@@ -47,7 +47,7 @@ from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, 
 from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine import events
-from jmsish.engine.native.endpoint import LOCAL_CLOSE
+from jmsish.engine.endpoint import LOCAL_CLOSE
 
 if TYPE_CHECKING:
     from jmsish.broker.links.transactions import Transaction
@@ -55,16 +55,16 @@ if TYPE_CHECKING:
     from jmsish.broker.router.control import Update
     from jmsish.broker.router.management import ResponseRoute
     from jmsish.broker.router.node import RouterNode
-    from jmsish.engine.native.connection import Engine
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.connection import Engine
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 
 FOREIGN_WINDOW: Final = 40
 """The incoming session window, in frames, for peers that lack jmsish's shared-window extension.
 
-The extension (`engine.native.window_sharing`) limits the frames of large messages separately. Without it, only the
+The extension (`engine.window_sharing`) limits the frames of large messages separately. Without it, only the
 window bounds how much of a large message the router buffers, so the window must be small.
 """
 

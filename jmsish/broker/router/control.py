@@ -19,9 +19,9 @@ from jmsish.types import Described, UInt
 
 if TYPE_CHECKING:
     from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 
 CONTROL: Final = "$router"

@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from jmsish.broker.router.forwarding import Copy, DirectForward
 from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
-from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.engine.transfers import OutgoingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.forwarding import Upstream
     from jmsish.broker.router.ingress import Branch
     from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
 
 OUTPUT_LIMIT: Final = 1 << 17
 """Size of a connection's pending output, in bytes, at which forwarding to it pauses."""

@@ -27,14 +27,14 @@ from jmsish.codec.states import (
     Rejected,
     Released,
 )
-from jmsish.engine.native.incoming_stream import STREAM_FRAME, IncomingStream
-from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.engine.incoming_stream import STREAM_FRAME, IncomingStream
+from jmsish.engine.transfers import OutgoingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.egress import Egress
     from jmsish.codec.message.sections import SectionValidator
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.session import EngineSession
 
 
 _EMPTY = memoryview(b"")

@@ -30,13 +30,13 @@ from jmsish.codec.conditions import (
 from jmsish.codec.message import TO
 from jmsish.codec.message.sections import SectionValidator
 from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
-from jmsish.engine.native.incoming_stream import IncomingStream
+from jmsish.engine.incoming_stream import IncomingStream
 
 if TYPE_CHECKING:
     from jmsish.broker.router.address import Address
     from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
 
 WINDOW = 250
 """Maximum number of waiting or unsettled messages per link."""

@@ -19,10 +19,10 @@ if TYPE_CHECKING:
     from jmsish.broker.router.routing_table import RoutingTable
     from jmsish.broker.security.permissions import Permissions
     from jmsish.codec.states import AmqpError, DeliveryState
-    from jmsish.engine.native.connection import Engine
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.connection import Engine
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 
 class RouterContext(TimerService, Protocol):

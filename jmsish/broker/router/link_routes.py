@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from jmsish.broker.router.connectors import Connector
     from jmsish.broker.router.interfaces import RouterLinkHost
     from jmsish.broker.router.node import RouterNode
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 _log = logging.getLogger("jmsish.broker")
 

@@ -24,11 +24,11 @@ from jmsish.broker.router.ingress import Ingress
 from jmsish.codec.conditions import NOT_IMPLEMENTED
 from jmsish.codec.states import ACCEPTED, AmqpError, DeliveryState
 from jmsish.codec.termini import Source
-from jmsish.engine.native.delivery import UNSENT, Delivery
+from jmsish.engine.delivery import UNSENT, Delivery
 
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import RouterConnection
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.link import Link
 
 REQUEST_LIMIT: Final = 1 << 20
 """Maximum size of a request, in bytes. Requests are not streamed."""

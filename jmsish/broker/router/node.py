@@ -35,7 +35,7 @@ from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.base_connection import product_properties
 from jmsish.codec.states import AmqpError
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_class
 from jmsish.sasl.negotiation import SaslClient
@@ -51,7 +51,7 @@ MAX_FRAME_SIZE = 1 << 14
 INCOMING_WINDOW = 1024
 """The incoming session window, in frames, for peers with the shared-window extension, as all jmsish peers have.
 
-The extension (`engine.native.window_sharing`) lets large messages use only 384 KiB of the window, which bounds the
+The extension (`engine.window_sharing`) lets large messages use only 384 KiB of the window, which bounds the
 memory held for a stalled receiver.
 """
 UNREAD_LIMIT = 1 << 16

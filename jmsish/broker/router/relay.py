@@ -26,7 +26,7 @@ from jmsish.broker.router.ingress import STREAM_THRESHOLD, IncomingEndpoint, dis
 from jmsish.codec.conditions import CONNECTION_FORCED, EngineStateError, PeerLimitError
 from jmsish.codec.states import AmqpError, DeliveryState, Rejected, TransactionalState
 from jmsish.codec.termini import Coordinator
-from jmsish.engine.native.endpoint import LOCAL_OPEN
+from jmsish.engine.endpoint import LOCAL_OPEN
 from jmsish.types import Symbol
 
 if TYPE_CHECKING:
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from typing import Any
 
     from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 
 class RelayIn(IncomingEndpoint):

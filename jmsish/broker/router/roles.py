@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.names import ID_PROPERTY
 from jmsish.broker.config.router import router_id_error
-from jmsish.engine.native.window_sharing import SHARED_WINDOWS
+from jmsish.engine.window_sharing import SHARED_WINDOWS
 from jmsish.types import Symbol
 
 if TYPE_CHECKING:

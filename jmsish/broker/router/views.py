@@ -15,7 +15,7 @@ from jmsish.broker.router.routing_table import ADDRESS, JOIN, ROUTER, SEPARATOR
 if TYPE_CHECKING:
     from jmsish.broker.router.connection import LinkEndpoint, RouterConnection
     from jmsish.broker.router.node import RouterNode
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.link import Link
 
 _MASK: Final = 0xFFFFFFFF
 

@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from jmsish.broker.common.log_limiter import LogRateLimiter
 from jmsish.broker.common.scheduler import CallbackTimer, TimerService
 from jmsish.broker.security.throttle import LoginThrottle, throttle_key
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.mechanisms import AUTH_FAILED, TEMPORARY_ERROR, DeferredStep, Verdict
 
 _log = logging.getLogger("jmsish.broker")

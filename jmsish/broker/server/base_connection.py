@@ -23,14 +23,14 @@ from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import CONNECTION_FORCED
 from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.codec.states import AmqpError
-from jmsish.engine.native.cleanup import DeferredCleanup
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.cleanup import DeferredCleanup
+from jmsish.engine.connection import Engine
+from jmsish.engine.link import Link
+from jmsish.engine.session import EngineSession
 from jmsish.types import Symbol
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.delivery import Delivery
 
 CLOSE_TIMEOUT: Final = 1.0
 """Seconds to wait for the peer's ``close``. Input is read and dropped meanwhile, because closing a socket with

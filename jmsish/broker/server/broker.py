@@ -46,7 +46,7 @@ from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.base_connection import product_properties
 from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection
-from jmsish.broker.store import MAX_STORED_MESSAGE, StoredState
+from jmsish.broker.store_records import MAX_STORED_MESSAGE, StoredState
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.states import AmqpError
 from jmsish.engine.selection import load_backend

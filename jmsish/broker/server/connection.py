@@ -32,17 +32,17 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.engine import events
-from jmsish.engine.native.window_sharing import SHARED_WINDOWS
+from jmsish.engine.window_sharing import SHARED_WINDOWS
 from jmsish.types import Symbol, UInt
 
 if TYPE_CHECKING:
     from jmsish.broker.management.node import ManagementNode
     from jmsish.broker.server.broker import Broker
     from jmsish.codec.performatives import Open
-    from jmsish.engine.native.connection import Engine
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.connection import Engine
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 
 DISPOSITION_BATCH: Final = 1000

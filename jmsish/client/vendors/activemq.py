@@ -11,7 +11,7 @@ no longer be kept, so a transacted session sends its acceptances only at the com
 from __future__ import annotations
 
 from jmsish.client.interfaces import ConnectionContext
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from jmsish.profiles.profile import REQUEUES
 
 

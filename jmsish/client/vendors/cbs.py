@@ -23,8 +23,8 @@ from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source, Target
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
 from jmsish.errors import ConnectionLostError, JMSError, JMSSecurityError
 from jmsish.message.fields import AMQP_VALUE, CORRELATION_ID
 from jmsish.profiles.shared_access import token_expiry, token_type

@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsish.drivers.interfaces import BrokerCore, ServerConnection
 from jmsish.drivers.threads import log_exception, start_daemon
-from jmsish.engine.native.handshake import error_verdict
+from jmsish.engine.handshake import error_verdict
 from jmsish.sasl.negotiation import DeferredStep
 
 _log = logging.getLogger("jmsish.broker")

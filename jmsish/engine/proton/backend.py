@@ -37,16 +37,16 @@ from jmsish.codec.performatives import (
 )
 from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, TransactionalState
 from jmsish.codec.termini import Coordinator, Source
-from jmsish.engine.native.backend import Backend, disposition_frame
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import FAST_LAYOUT_SIZE, Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.backend import Backend, disposition_frame
+from jmsish.engine.connection import Engine
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import FAST_LAYOUT_SIZE, Link
 from jmsish.engine.proton import bindings as pn
 from jmsish.engine.proton import values
 from jmsish.engine.proton.bindings import Pointer
 from jmsish.engine.proton.frame_patching import FIELDS_OFFSET, patch_frame, patch_list, split_fields
 from jmsish.engine.proton.transport import ProtonTransport
+from jmsish.engine.session import EngineSession
 
 _MASK = 0xFFFFFFFF
 _ACCEPTED = ACCEPTED.encoded[2]  # A state's descriptor code is also its type in Proton.

@@ -15,7 +15,7 @@ from jmsish.codec.performatives import DISPOSITION, TRANSFER, Flow
 from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.codec.transactions import ENCODED_DECLARE, encode_discharge
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient
 from tests.bench.clients.protocol import BATCH, PREFETCH, BaseProgram
 

@@ -8,7 +8,7 @@ import pytest
 
 from jmsish.codec import encode_described, encode_list, encode_string
 from jmsish.codec.states import ACCEPTED
-from jmsish.engine.native.window_sharing import SHARED_WINDOWS
+from jmsish.engine.window_sharing import SHARED_WINDOWS
 from tests.support.broker.world import Receiver, Sender
 from tests.support.router.messages import bodies
 from tests.support.router.network import Network

@@ -6,8 +6,8 @@ import pytest
 
 from jmsish.client.drain import LATE_RESPONSE_SECONDS
 from jmsish.codec.states import AmqpError
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.engine.link import Link
+from jmsish.engine.transfers import OutgoingStream
 from jmsish.errors import InvalidDestinationError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message

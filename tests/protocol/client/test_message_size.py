@@ -15,8 +15,8 @@ from jmsish.client.subscriptions import Subscription
 from jmsish.client.transaction import MAX_COMMAND_SIZE
 from jmsish.codec.states import AmqpError, Rejected
 from jmsish.destination import Queue, Topic
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.engine.link import Link
+from jmsish.engine.transfers import OutgoingStream
 from jmsish.errors import ConnectionLostError, JMSError, SendRejectedError
 from jmsish.message import TextMessage
 from jmsish.modes import AcknowledgeMode

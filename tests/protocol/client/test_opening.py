@@ -9,7 +9,7 @@ import pytest
 from jmsish._api.connect import create_core
 from jmsish.codec.performatives import Open
 from jmsish.codec.states import AmqpError
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.errors import ConnectionLostError, InvalidClientIDError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import parse_url

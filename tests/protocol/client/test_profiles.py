@@ -11,7 +11,7 @@ from jmsish.client.producer import ClientProducer
 from jmsish.client.subscriptions import Subscription
 from jmsish.codec.states import Modified
 from jmsish.destination import Queue, Topic
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from jmsish.errors import OperationTimeoutError, UnsupportedFeatureError
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer

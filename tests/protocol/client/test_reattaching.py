@@ -9,7 +9,7 @@ import pytest
 from jmsish.client.operations import StepFuture
 from jmsish.client.reattach import MAX_RAPID_REATTACHES, MAX_REDIRECTS, MIN_IDLE_SECONDS, ReattachPolicy
 from jmsish.codec.states import AmqpError
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from jmsish.errors import ConnectionLostError, JMSError
 from jmsish.events import DeliveriesLost, LinkReattached
 from jmsish.modes import AcknowledgeMode

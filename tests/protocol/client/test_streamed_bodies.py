@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from jmsish.engine.native.transfers import OutgoingStream
+from jmsish.engine.transfers import OutgoingStream
 from jmsish.errors import IllegalStateError, JMSError, MessageFormatError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message

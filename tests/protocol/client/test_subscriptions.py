@@ -14,7 +14,7 @@ from jmsish.client.subscriptions import Subscription
 from jmsish.codec.states import AmqpError, Modified
 from jmsish.codec.termini import Source
 from jmsish.destination import Destination, Queue, TemporaryTopic, Topic
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,

@@ -11,7 +11,7 @@ from jmsish.client.producer import ClientProducer
 from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Source, Target
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError, ResourceAllocationError
 from jmsish.modes import AcknowledgeMode
 from jmsish.types import Described

@@ -8,7 +8,7 @@ import pytest
 
 from jmsish.codec.states import ACCEPTED, AmqpError, Modified, Rejected
 from jmsish.codec.termini import Source
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from jmsish.errors import (
     IllegalStateError,
     OperationTimeoutError,

@@ -14,7 +14,7 @@ from jmsish.codec.states import ACCEPTED, AmqpError, Declared, DeliveryState, Re
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.codec.transactions import Declare, Discharge, encode_control
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient
 
 UNSETTLED, SETTLED, MIXED = 0, 1, 2

@@ -14,7 +14,7 @@ from jmsish.client.producer import ClientProducer
 from jmsish.client.recovery import ConnectRequest
 from jmsish.client.session import ClientSession
 from jmsish.destination import Destination, Queue
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionTarget, parse_url

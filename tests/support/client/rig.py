@@ -11,8 +11,8 @@ from jmsish.client.producer import ClientProducer
 from jmsish.client.session import ClientSession
 from jmsish.codec.message.sections import delivery_count_of
 from jmsish.destination import Destination, Queue
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.connection import Engine
+from jmsish.engine.delivery import Delivery
 from jmsish.engine.selection import load_backend
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import AcknowledgeMode

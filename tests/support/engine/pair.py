@@ -6,10 +6,10 @@ from typing import Any
 
 from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.connection import Engine
+from jmsish.engine.link import Link
 from jmsish.engine.selection import load_backend
+from jmsish.engine.session import EngineSession
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, read, trace, write
 
 SOURCE = Source(address="q")

@@ -9,8 +9,8 @@ from types import TracebackType
 from jmsish.codec.states import ACCEPTED
 from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.connection import Engine
+from jmsish.engine.delivery import Delivery
 from jmsish.sasl.negotiation import SaslClient
 from tests.support.jms.api import Api
 from tests.support.jms.blocking import TIMEOUT

@@ -18,8 +18,8 @@ from jmsish.codec.termini import Coordinator
 from jmsish.codec.transactions import Declare, decode_control
 from jmsish.destination import Queue
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.link import Link
+from jmsish.engine.connection import Engine
+from jmsish.engine.link import Link
 from jmsish.engine.selection import load_backend
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import AcknowledgeMode

@@ -7,7 +7,7 @@ from typing import Any
 from jmsish.codec.states import ACCEPTED, AmqpError, Declared
 from jmsish.codec.termini import Coordinator, Source
 from jmsish.codec.transactions import Declare, decode_control
-from jmsish.engine.native.link import Link
+from jmsish.engine.link import Link
 from tests.support.protocol.peer import Peer
 
 

@@ -18,7 +18,7 @@ from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import StepFuture
 from jmsish.codec.states import Accepted
 from jmsish.destination import Queue
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.errors import ConnectionLostError, IllegalStateError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import parse_url

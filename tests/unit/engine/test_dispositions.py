@@ -23,7 +23,7 @@ from jmsish.codec.states import (
     UnknownState,
 )
 from jmsish.engine import events
-from jmsish.engine.native.delivery import Delivery
+from jmsish.engine.delivery import Delivery
 from jmsish.types import Described, Symbol, ULong
 from tests.support.engine.markers import ON_PROTON
 from tests.support.engine.pair import Pair, RawPeer, event_names, expect, receiving, sending

@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from jmsish.codec.conditions import EngineStateError
-from jmsish.engine.native.endpoint import (
+from jmsish.engine.endpoint import (
     LOCAL_CLOSE,
     LOCAL_OPEN,
     REMOTE_CLOSE,

@@ -12,7 +12,7 @@ from jmsish.codec.frames import AMQP_HEADER, EMPTY_FRAME, SASL_FRAME, frame
 from jmsish.codec.performatives import Flow, encode_attach, encode_close, encode_disposition, encode_open
 from jmsish.codec.states import ACCEPTED, AmqpError, Modified, TransactionalState
 from jmsish.codec.termini import Source, Target
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.engine.trace import IN, OUT, FrameReader, TracedEngine, engine_class, set_tracer_factory
 from jmsish.sasl.negotiation import SaslClient
 

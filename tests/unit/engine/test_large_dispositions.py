@@ -8,9 +8,9 @@ import pytest
 
 from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError
 from jmsish.engine import events
+from jmsish.engine.delivery import Delivery
 from jmsish.engine.limits import Limits
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.session import EngineSession
 from tests.support.engine.pair import RawPeer, event_names, expect
 from tests.support.protocol.frames import RECEIVER, SENDER, composite, write
 

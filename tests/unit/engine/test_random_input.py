@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.states import ACCEPTED
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslServer
 from tests.support.engine.pair import create_engine
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SASL_HEADER, SENDER, Raw, composite, wrap, write

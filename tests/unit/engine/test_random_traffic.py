@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, TransactionalState
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.link import Link
+from jmsish.engine.connection import Engine
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
 from tests.support.engine.markers import ON_PROTON
 from tests.support.engine.pair import Pair
 

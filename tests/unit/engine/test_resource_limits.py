@@ -10,7 +10,7 @@ import pytest
 from jmsish.codec import DecodeError, decode, decode_plain
 from jmsish.engine import events
 from jmsish.engine.limits import Limits
-from jmsish.engine.native.session import EngineSession
+from jmsish.engine.session import EngineSession
 from tests.support.engine.pair import RawPeer, create_engine, event_names
 from tests.support.protocol.frames import RECEIVER, SENDER, Frame, composite, read, write
 

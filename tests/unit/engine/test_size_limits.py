@@ -7,7 +7,7 @@ import tracemalloc
 import pytest
 
 from jmsish.engine import events
-from jmsish.engine.native.incoming_stream import IncomingStream
+from jmsish.engine.incoming_stream import IncomingStream
 from tests.support.engine.pair import Pair, RawPeer, create_engine, event_names, expect, receiving
 from tests.support.protocol.frames import RECEIVER, SENDER, read, write
 

@@ -9,10 +9,10 @@ import pytest
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.states import ACCEPTED, TransactionalState
 from jmsish.engine import events
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.incoming_stream import UNREAD_LIMIT, IncomingStream
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import OUTPUT_LIMIT, OutgoingStream
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.incoming_stream import UNREAD_LIMIT, IncomingStream
+from jmsish.engine.link import Link
+from jmsish.engine.transfers import OUTPUT_LIMIT, OutgoingStream
 from tests.support.engine.pair import Pair, event_names, expect
 from tests.support.protocol.frames import read
 

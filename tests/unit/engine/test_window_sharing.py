@@ -9,11 +9,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from jmsish.engine import events
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.incoming_stream import IncomingStream
-from jmsish.engine.native.link import Link
-from jmsish.engine.native.transfers import OutgoingStream
-from jmsish.engine.native.window_sharing import MAX_LARGE_FRAMES, SHARED_WINDOWS
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.incoming_stream import IncomingStream
+from jmsish.engine.link import Link
+from jmsish.engine.transfers import OutgoingStream
+from jmsish.engine.window_sharing import MAX_LARGE_FRAMES, SHARED_WINDOWS
 from tests.support.engine.pair import Pair, create_engine
 
 FRAME = 1024

@@ -9,7 +9,7 @@ import pytest
 
 from jmsish.codec.conditions import ProtocolError
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
 from tests.support.engine.pair import Pair, RawPeer, event_names, expect
 from tests.support.protocol.frames import AMQP_HEADER, SASL_HEADER, read, symbols, wrap, write

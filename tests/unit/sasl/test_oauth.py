@@ -8,7 +8,7 @@ import pytest
 
 from jmsish.codec.conditions import ProtocolError
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.mechanisms import Credentials
 from jmsish.sasl.negotiation import SaslClient, SaslServer
 from jmsish.sasl.oauth import OAuthBearerClient, XOAuth2Client, check_token, read_bearer

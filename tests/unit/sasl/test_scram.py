@@ -14,7 +14,7 @@ from jmsish.broker.config.credentials import User, UserDirectory, scram_key
 from jmsish.broker.security.authentication import Authentication
 from jmsish.codec.conditions import ProtocolError
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
 from jmsish.sasl.scram import MAX_MESSAGE_SIZE, MAX_TEXT_LENGTH, SCRAM_MECHANISMS, ScramKey, ScramServer, normalise
 from tests.support.engine.pair import Pair, RawPeer, expect

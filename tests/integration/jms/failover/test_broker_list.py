@@ -178,7 +178,7 @@ async def test_failover_server_list_action(api: Api, action: str, monkeypatch: p
 
 def advertise_server(broker: jmsish.EmbeddedBroker, listed: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     """Add a failover-server-list entry to the broker's open frames."""
-    from jmsish.engine.native.connection import Engine
+    from jmsish.engine.connection import Engine
     from jmsish.types import Symbol
 
     write_open = Engine._write_open

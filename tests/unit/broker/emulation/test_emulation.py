@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.broker.emulation.profiles import EMULATIONS
+from jmsish.broker.emulation.products import EMULATIONS
 from jmsish.codec import NULL, encode, encode_described, encode_map, encode_string, encode_symbol, encode_timestamp
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage

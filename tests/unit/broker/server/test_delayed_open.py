@@ -1,6 +1,6 @@
 """Qpid JMS authenticates when it connects but sends ``open`` only on first use."""
 
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient
 from tests.support.broker.world import World
 

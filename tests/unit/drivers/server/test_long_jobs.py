@@ -13,7 +13,7 @@ from jmsish.codec.states import ACCEPTED, RELEASED, DeliveryState
 from jmsish.codec.termini import Source, Target
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.engine import events
-from jmsish.engine.native.connection import Engine
+from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient
 from jmsish.testing import VirtualClock
 from tests.support.broker.world import message

@@ -10,8 +10,8 @@ from jmsish.codec.frames import serial_difference
 
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.session import EngineSession
 
 _MASK = 0xFFFFFFFF
 _MAX_MERGED = 256

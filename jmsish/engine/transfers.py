@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from jmsish.codec.conditions import EngineStateError
+from jmsish.engine.backend import transfer_performative
+from jmsish.engine.delivery import UNSENT, Delivery
 from jmsish.engine.events import SENT
-from jmsish.engine.native.backend import transfer_performative
-from jmsish.engine.native.delivery import UNSENT, Delivery
 
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 _MASK = 0xFFFFFFFF
 

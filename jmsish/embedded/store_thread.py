@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 from jmsish.broker.persistence.journal import Batch
 from jmsish.broker.server.broker import Broker
-from jmsish.broker.store import StoredState, StoreError
+from jmsish.broker.store_records import StoredState, StoreError
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.errors import IllegalStateError, InvalidSelectorError
 from jmsish.stores.maintenance import snapshot

@@ -11,10 +11,10 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.connection import Engine
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.connection import Engine
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 
 class DeferredCleanup:

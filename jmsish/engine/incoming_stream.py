@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from jmsish.engine.events import ARRIVED
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.delivery import Delivery
+    from jmsish.engine.delivery import Delivery
 
 UNREAD_LIMIT = 1 << 20
 """A session stops reopening its window when its streams hold this many unread bytes."""

@@ -21,10 +21,10 @@ from jmsish.codec.performatives import (
 from jmsish.codec.states import AmqpError, DeliveryState
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.connection import Engine
-    from jmsish.engine.native.delivery import Delivery
-    from jmsish.engine.native.link import Link
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.connection import Engine
+    from jmsish.engine.delivery import Delivery
+    from jmsish.engine.link import Link
+    from jmsish.engine.session import EngineSession
 
 _pack_disposition = Struct(">IBBH4sBBBBIBIB").pack
 

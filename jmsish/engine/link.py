@@ -31,14 +31,14 @@ from jmsish.codec.frames import serial_difference
 from jmsish.codec.performatives import Attach, encode_attach
 from jmsish.codec.states import AmqpError, DeliveryState
 from jmsish.codec.termini import Terminus
+from jmsish.engine import endpoint
+from jmsish.engine.delivery import UNSENT, Delivery
+from jmsish.engine.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTELY_OPEN, Endpoint
 from jmsish.engine.events import ABORTED, ARRIVED, DELIVERED, DETACHED, OVERSIZE_ENDED, PARTIAL
-from jmsish.engine.native import endpoint
-from jmsish.engine.native.delivery import UNSENT, Delivery
-from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTELY_OPEN, Endpoint
-from jmsish.engine.native.transfers import OutgoingTransfer
+from jmsish.engine.transfers import OutgoingTransfer
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.session import EngineSession
+    from jmsish.engine.session import EngineSession
 
 __all__ = ["FAST_LAYOUT_SIZE", "Link", "LinkError"]
 

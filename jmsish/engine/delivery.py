@@ -9,8 +9,8 @@ from jmsish.engine.events import OVERSIZE, Event
 
 if TYPE_CHECKING:
     from jmsish.codec.states import DeliveryState
-    from jmsish.engine.native.incoming_stream import IncomingStream
-    from jmsish.engine.native.link import Link
+    from jmsish.engine.incoming_stream import IncomingStream
+    from jmsish.engine.link import Link
 
 __all__ = ["UNSENT", "Delivery"]
 

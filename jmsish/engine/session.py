@@ -59,17 +59,17 @@ from jmsish.codec.performatives import (
 )
 from jmsish.codec.states import AmqpError, DeliveryState, TransactionalState, decode_state
 from jmsish.codec.termini import Terminus
+from jmsish.engine.delivery import UNSENT, Delivery
+from jmsish.engine.dispositions import PendingDisposition, find_range
+from jmsish.engine.endpoint import ENDED as ENDED_STATE
+from jmsish.engine.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.events import ATTACHED, DETACHED, DISPOSED, ENDED, FLOWED, MISSED
-from jmsish.engine.native.delivery import UNSENT, Delivery
-from jmsish.engine.native.dispositions import PendingDisposition, find_range
-from jmsish.engine.native.endpoint import ENDED as ENDED_STATE
-from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
-from jmsish.engine.native.link import Link, LinkError
-from jmsish.engine.native.transfers import OutgoingTransfer
-from jmsish.engine.native.window_sharing import WindowShare
+from jmsish.engine.link import Link, LinkError
+from jmsish.engine.transfers import OutgoingTransfer
+from jmsish.engine.window_sharing import WindowShare
 
 if TYPE_CHECKING:
-    from jmsish.engine.native.connection import Engine
+    from jmsish.engine.connection import Engine
 
 __all__ = ["FRAME_HANDLERS", "HANDLE_MAX", "INCOMING_WINDOW", "EngineSession"]
 

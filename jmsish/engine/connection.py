@@ -60,18 +60,18 @@ from jmsish.codec.performatives import (
     read_open,
 )
 from jmsish.codec.states import AmqpError, DeliveryState
+from jmsish.engine.backend import BackendFactory, NativeBackend
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.dispositions import PendingDisposition, merge_frames
+from jmsish.engine.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.events import ABORTED, BEGUN, CLOSED, DELIVERED, ENDED, FAILED, OPENED, Event
+from jmsish.engine.handshake import Handshake
+from jmsish.engine.heartbeat import Heartbeat
+from jmsish.engine.incoming_stream import UNREAD_LIMIT
 from jmsish.engine.limits import DEFAULT_LIMITS, MIN_IDLE_TIMEOUT, Limits
-from jmsish.engine.native.backend import BackendFactory, NativeBackend
-from jmsish.engine.native.delivery import Delivery
-from jmsish.engine.native.dispositions import PendingDisposition, merge_frames
-from jmsish.engine.native.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
-from jmsish.engine.native.handshake import Handshake
-from jmsish.engine.native.heartbeat import Heartbeat
-from jmsish.engine.native.incoming_stream import UNREAD_LIMIT
-from jmsish.engine.native.link import FAST_LAYOUT_SIZE, Link, LinkError
-from jmsish.engine.native.session import FRAME_HANDLERS, INCOMING_WINDOW, EngineSession
-from jmsish.engine.native.window_sharing import SHARED_WINDOWS, WindowShare
+from jmsish.engine.link import FAST_LAYOUT_SIZE, Link, LinkError
+from jmsish.engine.session import FRAME_HANDLERS, INCOMING_WINDOW, EngineSession
+from jmsish.engine.window_sharing import SHARED_WINDOWS, WindowShare
 from jmsish.sasl.negotiation import SaslClient, SaslServer, Verdict
 
 __all__ = ["Engine"]
