@@ -26,6 +26,7 @@ __all__ = [
     "MessageNotWriteableError",
     "NumberFormatError",
     "OperationTimeoutError",
+    "RemoteError",
     "ResourceAllocationError",
     "SendRejectedError",
     "TransactionInDoubtError",
@@ -220,6 +221,23 @@ class ConnectionLostError(_OutcomeError):
 
 class UnsupportedFeatureError(JMSError):
     """The broker or this library does not support the requested feature."""
+
+
+class RemoteError(JMSError):
+    """The handler of a request failed. A listener with ``reply_errors=True`` sends this to the requester.
+
+    Attributes:
+        type: The name of the exception's class, such as ``"ValueError"``.
+        text: The exception's text.
+    """
+
+    def __init__(self, text: str, type: str = "Exception") -> None:
+        super().__init__(text)
+        self.type = type
+        self.text = text
+
+    def __str__(self) -> str:
+        return f"{self.type}: {self.text}"
 
 
 class FreezeTimeoutError(OperationTimeoutError):

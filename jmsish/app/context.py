@@ -23,6 +23,8 @@ class DeliveryOptions(TypedDict, total=False):
     priority: int | None
     time_to_live: Duration | None
     delivery_delay: Duration | None
+    message_id: Any
+    type: str | None
 
 
 class SendOptions(DeliveryOptions, total=False):
