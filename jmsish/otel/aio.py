@@ -1,4 +1,4 @@
-"""Instrumented subclasses for the asyncio API."""
+"""Instrumented subclasses of the session, producer and consumer."""
 
 from __future__ import annotations
 
@@ -64,6 +64,7 @@ class TracedConsumer(BaseTracedConsumer, MessageConsumer):
 
     @listener.setter
     def listener(self, listener: Listener | None) -> None:
+        self._check_listener(listener)
         self._install_listener(TracedListener(self, listener) if callable(listener) else listener)
 
     def _to_message(self, delivery: Delivery) -> Message:

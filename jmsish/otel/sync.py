@@ -1,11 +1,11 @@
-"""Instrumented subclasses for the threaded API."""
+# Generated from jmsish/otel/aio.py by python -m tests.support.generate_sync. Do not edit.
+"""Instrumented subclasses of the session, producer and consumer."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from jmsish._api.arguments import Duration
-from jmsish._api.listeners import check_sync_listener
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import BaseTracedConsumer, BaseTracedProducer, settlement_span
@@ -37,7 +37,8 @@ class TracedListener:
 
     def __call__(self, message: Message) -> Any:
         with self._consumer._listener_span(message):
-            return self.inner(message)
+            result = self.inner(message)
+            return result
 
 
 class TracedConsumer(BaseTracedConsumer, MessageConsumer):
@@ -63,7 +64,7 @@ class TracedConsumer(BaseTracedConsumer, MessageConsumer):
 
     @listener.setter
     def listener(self, listener: Listener | None) -> None:
-        check_sync_listener(listener)
+        self._check_listener(listener)
         self._install_listener(TracedListener(self, listener) if callable(listener) else listener)
 
     def _to_message(self, delivery: Delivery) -> Message:

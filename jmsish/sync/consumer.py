@@ -27,6 +27,8 @@ Listener = Callable[[Message], float | Sized | Message | ProducerSettings | Futu
 class MessageConsumer(BaseConsumer, Closeable):
     """Receives messages through ``receive``, iteration or a listener. Create one with ``Session.create_consumer``."""
 
+    _check_listener = staticmethod(check_sync_listener)
+
     def __init__(self, session: Session, core: ClientConsumer) -> None:
         self._session: Session = session
         self._core = core
@@ -138,7 +140,7 @@ class MessageConsumer(BaseConsumer, Closeable):
         self._install_listener(listener)
 
     def _install_listener(self, listener: Listener | None) -> None:
-        check_sync_listener(listener)
+        self._check_listener(listener)
         self._core.check()
         self._session._check_free()
         self._session._driver.call(self._set_listener, listener)
