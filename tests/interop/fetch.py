@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 import tarfile
-import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,9 +16,9 @@ from pathlib import Path
 RHEA = "rhea@3.0.5"
 WS = "ws@8.18.0"
 QPID_JMS = "2.10.0"
-ARTEMIS = "2.40.0"
+ARTEMIS = os.environ.get("JMSISH_ARTEMIS") or "2.56.0"
 BROKER_J = "9.2.1"
-CLASSIC = "6.1.6"
+CLASSIC = os.environ.get("JMSISH_CLASSIC") or "6.1.6"
 RABBITMQ = "4.2.5"
 GO_AMQP = "github.com/Azure/go-amqp"
 GO_AMQP_VERSION = "v1.7.0"
@@ -137,39 +136,45 @@ def _resolved(listing: Path) -> bool:
 
 def artemis() -> Path:
     """Unpack Artemis and return its home directory."""
-    program("java", "Apache Artemis")
-    with _locked_cache(f"artemis-{ARTEMIS}") as folder:
-        home = folder / f"apache-artemis-{ARTEMIS}"
-        if not home.exists():
-            artifact = f"org.apache.activemq:apache-artemis:{ARTEMIS}:zip:bin"
-            _maven(folder, "dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}")
-            archive = folder / f"apache-artemis-{ARTEMIS}-bin.zip"
-            with zipfile.ZipFile(archive) as packed:
-                packed.extractall(folder / "partial")
-            (folder / "partial" / home.name / "bin/artemis").chmod(0o755)
-            (folder / "partial" / home.name).rename(home)
-            archive.unlink()
-    return home
+    # Artemis left the ActiveMQ project, and its Maven group, with version 2.50.
+    if _release(ARTEMIS) >= (2, 50):
+        artifact = f"org.apache.artemis:apache-artemis:{ARTEMIS}:tar.gz"
+    else:
+        artifact = f"org.apache.activemq:apache-artemis:{ARTEMIS}:zip"
+    return _distribution(f"artemis-{ARTEMIS}", artifact, f"apache-artemis-{ARTEMIS}")
 
 
 def broker_j() -> Path:
     """Unpack Qpid Broker-J and return its home directory."""
-    program("java", "Qpid Broker-J")
-    with _locked_cache(f"broker-j-{BROKER_J}") as folder:
-        home = folder / "qpid-broker" / BROKER_J
+    artifact = f"org.apache.qpid:apache-qpid-broker-j:{BROKER_J}:tar.gz"
+    return _distribution(f"broker-j-{BROKER_J}", artifact, f"qpid-broker/{BROKER_J}")
+
+
+def _release(version: str) -> tuple[int, ...]:
+    return tuple(int(number) for number in version.split("."))
+
+
+def _distribution(name: str, artifact: str, root: str) -> Path:
+    """Unpack a binary distribution from Maven Central and return its folder `root`."""
+    program("java", name)
+    with _locked_cache(name) as folder:
+        home, partial = folder / root, folder / "partial"
         if not home.exists():
-            artifact = f"org.apache.qpid:apache-qpid-broker-j:{BROKER_J}:tar.gz:bin"
-            _maven(folder, "dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}")
-            archive = folder / f"apache-qpid-broker-j-{BROKER_J}-bin.tar.gz"
-            partial = folder / "partial"
-            with tarfile.open(archive) as packed:
-                # Early Python 3.10 and 3.11 have no extraction filters. Maven has verified the checksum.
-                packed.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
-                packed.extractall(partial)
+            shutil.rmtree(partial, ignore_errors=True)
+            _maven(folder, "dependency:copy", f"-Dartifact={artifact}:bin", f"-DoutputDirectory={partial}")
+            (archive,) = partial.iterdir()
+            if archive.suffix == ".zip":
+                shutil.unpack_archive(archive, partial)
+                for script in (partial / root / "bin").iterdir():
+                    script.chmod(0o755)
+            else:
+                with tarfile.open(archive) as packed:
+                    # Early Python 3.10 and 3.11 have no extraction filters. Maven has verified the checksum.
+                    packed.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
+                    packed.extractall(partial)
             home.parent.mkdir(exist_ok=True)
-            (partial / "qpid-broker" / BROKER_J).rename(home)
+            (partial / root).rename(home)
             shutil.rmtree(partial)
-            archive.unlink()
     return home
 
 

@@ -13,7 +13,10 @@ import org.apache.activemq.security.DefaultAuthorizationMap;
 import org.apache.activemq.security.SimpleAuthenticationPlugin;
 import org.apache.activemq.store.kahadb.KahaDBPersistenceAdapter;
 
-/** Runs ActiveMQ Classic. Arguments: port, data folder, capacity of the "full." queues in messages. */
+/**
+ * Runs ActiveMQ Classic. Arguments: AMQP port, OpenWire port, data folder, and the capacity of the "full." queues in
+ * messages. Without a capacity, the broker keeps its default settings.
+ */
 public class ClassicBroker {
     /** Allows everything except sending to "forbidden." queues and creating "missing." queues. */
     static class Permissions extends DefaultAuthorizationMap {
@@ -39,26 +42,32 @@ public class ClassicBroker {
     }
 
     public static void main(String[] arguments) throws Exception {
-        File folder = new File(arguments[1]);
         BrokerService broker = new BrokerService();
-        broker.setBrokerName("classic");
         broker.setUseJmx(false);
+        broker.setDataDirectoryFile(new File(arguments[2]));
+        String amqp = "amqp://127.0.0.1:" + arguments[0];
+        if (arguments.length > 3) {
+            configure(broker, Long.parseLong(arguments[3]));
+            amqp += "?transport.transformer=jms&transport.tcpNoDelay=true";
+        }
+        broker.addConnector(amqp);
+        broker.addConnector("tcp://127.0.0.1:" + arguments[1]);
+        broker.start();
+        broker.waitUntilStarted();
+        System.out.println("broker ready");
+        broker.waitUntilStopped();
+    }
+
+    private static void configure(BrokerService broker, long capacity) throws Exception {
         // Advisories suspend a connection's flow control. It can stay off, and a full queue then accepts every send.
         broker.setAdvisorySupport(false);
-        broker.setUseShutdownHook(true);
         broker.setSchedulerSupport(true);
-        broker.setDataDirectoryFile(folder);
-        broker.setSchedulerDirectoryFile(new File(folder, "scheduler"));
-
-        KahaDBPersistenceAdapter store = new KahaDBPersistenceAdapter();
-        store.setDirectory(new File(folder, "kahadb"));
-        store.setJournalMaxFileLength(8 * 1024 * 1024);
-        broker.setPersistenceAdapter(store);
+        ((KahaDBPersistenceAdapter) broker.getPersistenceAdapter()).setJournalMaxFileLength(8 * 1024 * 1024);
 
         // Classic limits memory, not depth, and counts about 1 KiB for a small message. The default cursor would
         // page to disk instead of reaching the limit.
         PolicyEntry limited = new PolicyEntry();
-        limited.setMemoryLimit(1024 * Long.parseLong(arguments[2]));
+        limited.setMemoryLimit(1024 * capacity);
         limited.setPendingQueuePolicy(new VMPendingQueueMessageStoragePolicy());
         broker.setDestinationPolicy(new PolicyMap());
         broker.getDestinationPolicy().put(new ActiveMQQueue("full.>"), limited);
@@ -67,11 +76,5 @@ public class ClassicBroker {
         SimpleAuthenticationPlugin authentication = new SimpleAuthenticationPlugin(List.of());
         authentication.setAnonymousAccessAllowed(true);
         broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(new Permissions())});
-
-        broker.addConnector("amqp://127.0.0.1:" + arguments[0] + "?transport.transformer=jms&transport.tcpNoDelay=true");
-        broker.start();
-        broker.waitUntilStarted();
-        System.out.println("broker ready");
-        broker.waitUntilStopped();
     }
 }

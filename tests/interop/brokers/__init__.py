@@ -10,12 +10,12 @@ from tests.interop.brokers.artemis import Artemis, artemis_pair
 from tests.interop.brokers.base import CAPACITY, Server
 from tests.interop.brokers.broker_j import BrokerJ
 from tests.interop.brokers.bundled import Bundled
-from tests.interop.brokers.classic import Classic
+from tests.interop.brokers.classic import Classic, DefaultClassic
 from tests.interop.brokers.rabbitmq import RabbitMQ, RabbitMQ3, rabbitmq_cluster
 
 __all__ = [
-    "CAPACITY", "SERVERS", "Artemis", "BrokerJ", "Bundled", "Classic", "RabbitMQ", "RabbitMQ3", "Server",
-    "artemis_pair", "rabbitmq_cluster",
+    "CAPACITY", "SERVERS", "Artemis", "BrokerJ", "Bundled", "Classic", "DefaultClassic", "RabbitMQ", "RabbitMQ3",
+    "Server", "artemis_pair", "rabbitmq_cluster",
 ]  # fmt: skip
 
-SERVERS = {server.name: server for server in (Artemis, BrokerJ, Classic, RabbitMQ, RabbitMQ3, Bundled)}
+SERVERS = {server.name: server for server in (Artemis, BrokerJ, Classic, DefaultClassic, RabbitMQ, RabbitMQ3, Bundled)}

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 from tests.interop import fetch
-from tests.interop.brokers.base import CAPACITY, Server
+from tests.interop.brokers.base import CAPACITY, Server, free_port
 
 
 class Classic(Server):
-    """ActiveMQ Classic with KahaDB."""
+    """ActiveMQ Classic with KahaDB, and with the settings that the manual recommends."""
 
     name = "classic"
     profile = "activemq"
@@ -17,11 +17,21 @@ class Classic(Server):
     ready_marker = "broker ready"
     dead_letter_queue = "ActiveMQ.DLQ"
     queue_prefix = "queue://"
+    _arguments: tuple[str, ...] = (str(CAPACITY),)
 
     def configure(self) -> None:
+        self.openwire_port = free_port()
         (self.folder / "data").mkdir(exist_ok=True)
 
     def command(self) -> list[str]:
         class_path = fetch.classic(Path(__file__).with_name("ClassicBroker.java"))
-        arguments = [str(self.port), str(self.folder / "data"), str(CAPACITY)]
+        arguments = [str(self.port), str(self.openwire_port), str(self.folder / "data"), *self._arguments]
         return [*fetch.JAVA, "-cp", class_path, "ClassicBroker", *arguments]
+
+
+class DefaultClassic(Classic):
+    """ActiveMQ Classic with its default settings. It has only `plain` queues."""
+
+    name = "classic-defaults"
+    title = f"ActiveMQ Classic {fetch.CLASSIC}, default settings"
+    _arguments = ()

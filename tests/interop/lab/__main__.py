@@ -18,7 +18,7 @@ from tests.interop.brokers import SERVERS, Server
 from tests.interop.lab.rows import ROWS
 from tests.interop.support import page_containing
 
-BROKERS = {name: server for name, server in SERVERS.items() if name != "bundled"}
+BROKERS = {name: server for name, server in SERVERS.items() if name != "bundled" and not name.endswith("-defaults")}
 BEGIN, END = "<!-- begin: table of tests/interop/lab -->", "<!-- end of the lab's table -->"
 NOT_TESTED = "–"
 
