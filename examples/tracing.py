@@ -1,6 +1,6 @@
 """Print the OpenTelemetry spans of a send, a receive, the processing and the commit.
 
-Requires `pip install '.[otel]' opentelemetry-sdk`.
+Requires `pip install opentelemetry-sdk`.
 
 Usage: python examples/tracing.py [amqp://host]
 """
@@ -19,7 +19,7 @@ try:
     from opentelemetry.sdk.trace.export import SimpleSpanProcessor
     from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 except ImportError:
-    print("opentelemetry-sdk is not installed: pip install 'jmsish[otel]' opentelemetry-sdk")
+    print("opentelemetry-sdk is not installed: pip install opentelemetry-sdk")
     sys.exit()
 
 from jmsish import otel

@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from jmsish._extras import install_hint
+
 try:
     import opentelemetry.trace  # noqa: F401
 except ImportError as error:
-    raise ImportError("jmsish.otel needs OpenTelemetry: pip install 'jmsish[otel]'") from error
+    raise ImportError(f"jmsish.otel needs OpenTelemetry: {install_hint('otel')}") from error
 
 from jmsish.client.telemetry import set_default_telemetry
 from jmsish.message import Message

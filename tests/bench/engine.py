@@ -193,7 +193,7 @@ def cycles() -> list[Callable[[], Cycle]]:
 
         results += [ProtonCffi, ProtonClasses]
     else:
-        print("skipping proton: it is not installed (pip install 'jmsish[peers]')")
+        print("skipping proton: it is not installed (pip install '.[peers]')")
     return results
 
 

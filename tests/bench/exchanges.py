@@ -219,7 +219,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     ]
     print(report.table(["routes per second", *names], rows), "\n")
     if importlib.util.find_spec("paho") is None:
-        print("skipping paho: it is not installed (pip install 'jmsish[peers]')\n")
+        print("skipping paho: it is not installed (pip install '.[peers]')\n")
     else:
         figures["matchers"] = [compare_with_paho(size, options) for size in sizes]
         rows = [

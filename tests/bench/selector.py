@@ -127,7 +127,7 @@ def run(options: argparse.Namespace) -> dict[str, Any]:
     print(f"{report.machine()}; {TEXT!r} on a message of {len(data)} bytes with {len(PROPERTIES)} properties\n")
     evaluators = [jmsish_evaluator(data), *peers(data)]
     if len(evaluators) == 1:
-        print("skipping peers: none is installed (pip install 'jmsish[peers]')")
+        print("skipping peers: none is installed (pip install '.[peers]')")
     # The peers are slower, so they get fewer iterations.
     counts = {
         evaluator.name: options.n if evaluator.name == "jmsish" else max(1, options.n // 10) for evaluator in evaluators

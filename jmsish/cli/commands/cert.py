@@ -16,6 +16,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from jmsish._extras import install_hint
 from jmsish.cli.errors import CommandError
 from jmsish.cli.parsing import OneLineParser, positive_int
 from jmsish.drivers.files import replace_file
@@ -84,7 +85,7 @@ def configure(parser: OneLineParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     if find_spec("cryptography") is None:
-        raise CommandError("this command requires the cryptography package: pip install 'jmsish[cert]'")
+        raise CommandError(f"this command requires the cryptography package: {install_hint('cert')}")
     for name in arguments.client:
         if not name.isprintable() or not name or os.sep in name or name.startswith("."):
             raise CommandError(f"invalid --client {name!r}: the name must be usable in a file name")

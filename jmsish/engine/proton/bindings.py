@@ -12,7 +12,9 @@ import ctypes
 from collections.abc import Callable
 from typing import Any, NewType
 
-_INSTALL = 'install it with: pip install "jmsish[proton]"'
+from jmsish._extras import install_hint
+
+_INSTALL = f"install it with: {install_hint('proton')}"
 
 try:
     import proton

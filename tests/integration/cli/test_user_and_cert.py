@@ -208,7 +208,7 @@ def test_missing_cryptography_names_extra(
 ) -> None:
     monkeypatch.setattr("jmsish.cli.commands.cert.find_spec", lambda name: None)
     status, output = run_failing("cert", str(tmp_path))
-    assert status == 1 and "pip install 'jmsish[cert]'" in output
+    assert status == 1 and 'pip install "cryptography>=' in output
 
 
 def test_insecure_public_listener_is_refused(run_failing: RunFailing) -> None:

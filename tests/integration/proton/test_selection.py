@@ -65,7 +65,7 @@ with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url):
 """
     errors = run_python("-c", program).stdout.splitlines()
     assert len(errors) == 4
-    assert all(reason in error and 'pip install "jmsish[proton]"' in error for error in errors)
+    assert all(reason in error and 'pip install "python-qpid-proton>=0.40,<0.41"' in error for error in errors)
 
 
 @needs_proton

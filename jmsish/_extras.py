@@ -1,0 +1,24 @@
+"""Install hints for optional dependencies."""
+
+# The requirements of each extra in pyproject.toml; a test compares the two.
+REQUIREMENTS = {
+    "cert": "cryptography>=42",
+    "cli": "rich>=13",
+    "django": "django>=4.2",
+    "kerberos": "gssapi>=1.8",
+    "otel": "opentelemetry-api>=1.30",
+    "prometheus": "prometheus-client>=0.20",
+    "proton": "python-qpid-proton>=0.40,<0.41",
+    "pydantic": "pydantic>=2",
+    "sqlalchemy": "sqlalchemy>=2.0",
+    "ws": "wsproto>=1.2",
+}
+
+
+def install_hint(extra: str) -> str:
+    """Return the command that installs an extra's dependency, such as ``pip install "wsproto>=1.2"``.
+
+    It names the dependency itself: jmsish is not on PyPI, so ``jmsish[ws]`` may not resolve, or may resolve to
+    someone else's package. Double quotes work in POSIX shells and on Windows.
+    """
+    return f'pip install "{REQUIREMENTS[extra]}"'

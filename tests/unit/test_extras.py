@@ -1,0 +1,28 @@
+"""Install hints and the version agree with the package metadata."""
+
+import sys
+from pathlib import Path
+
+import jmsish
+from jmsish._extras import REQUIREMENTS, install_hint
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
+DEVELOPMENT_EXTRAS = {"apps", "dev", "docs", "peers", "runtimes", "test"}
+
+
+def test_each_extra_for_users_has_its_declared_requirement():
+    declared = {name: each for name, each in PROJECT["optional-dependencies"].items() if name not in DEVELOPMENT_EXTRAS}
+    assert {name: [requirement] for name, requirement in REQUIREMENTS.items()} == declared
+
+
+def test_a_hint_names_the_dependency_and_is_quoted_for_the_shell():
+    assert install_hint("proton") == 'pip install "python-qpid-proton>=0.40,<0.41"'
+
+
+def test_the_version_is_the_declared_one():
+    assert jmsish.__version__ == PROJECT["version"]
