@@ -11,7 +11,14 @@ from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake, links
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.errors import error_from_peer, typed_error, unknown_outcome, wrap_error
+from jmsish.client.errors import (
+    as_connection_lost,
+    copy_error,
+    error_from_peer,
+    typed_error,
+    unknown_outcome,
+    wrap_error,
+)
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import (
     CallbackQueue,
@@ -155,7 +162,7 @@ class ClientConnection:
         if self.closed:
             raise IllegalStateError("the connection is closed") from self.failure
         if self.failure is not None:
-            raise self.failure
+            raise copy_error(self.failure)
 
     def offers(self, capability: str) -> bool:
         """Return whether the broker offered a capability in its open frame."""
@@ -367,6 +374,8 @@ class ClientConnection:
         if not self.opened.done() and "stage: " not in str(error):
             stage = "open" if self.authenticated.done() else "SASL"
             error.args = (f"{error} (stage: {stage})", *error.args[1:])
+        if self.opened.done() and not self.offline:
+            error = as_connection_lost(error)
         if self.failover is None or self.closed or self.failure is not None:
             self.fail(error)
         else:

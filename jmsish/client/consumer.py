@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from jmsish.client import links
 from jmsish.client.drain import LATE_RESPONSE_SECONDS, LinkDrain
-from jmsish.client.errors import error_from_peer, typed_error
+from jmsish.client.errors import copy_error, error_from_peer, typed_error
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
@@ -93,6 +93,8 @@ class ClientConsumer:
         self.set_destination(connection.temporary.current(destination))
         self.include_unreadable = False
         """Whether to deliver a message that cannot be decoded as a `BytesMessage` with its raw encoding."""
+        self.polls_broker = True
+        """Whether a receive that does not wait asks the broker if the buffer is empty, which takes a round trip."""
 
         self.link: Link | None = None
         self.attached: Future[None] = StepFuture()
@@ -182,7 +184,7 @@ class ClientConsumer:
         if self.closed:
             raise IllegalStateError("the consumer is closed") from self.failure
         if self.failure is not None:
-            raise self.failure
+            raise copy_error(self.failure)
 
     # Attaching
 
@@ -274,6 +276,25 @@ class ClientConsumer:
             self._abandon()
 
     # Credit
+
+    def set_prefetch(self, prefetch: int) -> None:
+        """Change the prefetch. Lowering it leaves the buffer and the granted credit; see `withdraw_surplus_credit`."""
+        self.prefetch = prefetch
+        self._budget.set_prefetch(prefetch)
+        self.replenish()
+
+    def withdraw_surplus_credit(self) -> Procedure[None]:
+        """Take back credit that exceeds a lowered prefetch. This costs a round trip, but only if there is a surplus.
+
+        It drains the link, because brokers do not reliably honour a lower credit.
+        """
+        link = self.link
+        if link is None or self.drain.future is not None or link.credit <= max(self.prefetch, 1):
+            return
+        try:
+            yield from self._drain_once()
+        finally:
+            self.replenish()
 
     def credit_window(self) -> int:
         """Return how many messages may currently be buffered or in flight."""
@@ -471,6 +492,12 @@ class ClientConsumer:
         `read`, if given, is called on the message before it counts as delivered.
         """
         session, connection = self.session, self.session.connection
+        if not (wait or self.polls_broker):
+            session.check()
+            self.check()
+            session.end_streamed_body()
+            is_deliverable = session.is_ready and connection.started and not self.closing
+            return self._deliver_next(read) if is_deliverable else None
         # Testing `is_ready` first, here and in the loop, avoids creating a generator in the usual case.
         if not (wait and session.is_ready) and not (yield from self._wait_ready(deadline, wait)):
             return None
@@ -497,7 +524,7 @@ class ClientConsumer:
                     return None
                 wait = False  # The timeout has passed, but poll once, because a message may be in flight.
             if self.failure is not None:
-                raise self.failure
+                raise copy_error(self.failure)
 
     def _wait_ready(self, deadline: float | None, wait: bool) -> Procedure[bool]:
         """Wait until the session can receive. Return False if `deadline` passes or the consumer closes.

@@ -5,11 +5,12 @@ An exception's `description` is always the peer's own text. The host and other c
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TypeVar
 
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.states import Accepted, AmqpError, Modified, Rejected, Released
-from jmsish.errors import JMSError, SendRejectedError, error_for
+from jmsish.errors import ConnectionLostError, JMSError, SendRejectedError, error_for
 
 E = TypeVar("E", bound=JMSError)
 
@@ -44,6 +45,41 @@ def wrap_error(error_class: type[E], text: str, cause: JMSError, scope: str | No
     error = error_class(text, scope=scope, condition=cause.condition, description=cause.description, info=cause.info)
     error.__cause__ = cause
     return error
+
+
+def as_connection_lost(error: JMSError) -> JMSError:
+    """Return the error that ended an established connection as a `ConnectionLostError` that also keeps its class.
+
+    The broker's reason selects that class, such as `JMSSecurityError` for an expired token.
+    """
+    if isinstance(error, ConnectionLostError):
+        return error
+    lost = copy_error(error)
+    lost.__class__ = _with_connection_lost(type(error))
+    lost.__dict__.setdefault("outcome_unknown", False)
+    return lost
+
+
+@cache
+def _with_connection_lost(error_class: type[JMSError]) -> type[JMSError]:
+    if issubclass(ConnectionLostError, error_class):
+        return ConnectionLostError
+    return type(error_class.__name__, (error_class, ConnectionLostError), {"__module__": __name__})
+
+
+def copy_error(error: E) -> E:
+    """Return a copy of a stored exception, to be raised in its place.
+
+    Each `raise` extends an exception's traceback. Raising the stored one again would keep every caller's frames alive,
+    with the messages in them.
+    """
+    copy = type(error).__new__(type(error), *error.args)
+    copy.__dict__.update(error.__dict__)
+    if "__notes__" in copy.__dict__:
+        copy.__dict__["__notes__"] = list(copy.__dict__["__notes__"])
+    copy.__cause__, copy.__context__ = error.__cause__, error.__context__
+    copy.__suppress_context__ = error.__suppress_context__
+    return copy.with_traceback(error.__traceback__)
 
 
 def unknown_outcome(cause: JMSError) -> JMSError:

@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any, TypeVar
 
+from jmsish.client.errors import copy_error
 from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError
 
 T = TypeVar("T")
@@ -83,13 +84,18 @@ class StepFuture(Future[T]):
     def result(self, timeout: float | None = None) -> T:
         assert self._done, "future is not done yet"
         if self._error is not None:
-            raise self._error
+            raise _to_raise(self._error)
         value: T = self._value
         return value
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
         assert self._done, "future is not done yet"
-        return self._error
+        return None if self._error is None else _to_raise(self._error)
+
+
+def _to_raise(error: BaseException) -> BaseException:
+    # One failure ends many futures, and several calls may wait for the same future.
+    return copy_error(error) if isinstance(error, JMSError) else error
 
 
 class Interrupted(ConnectionLostError):

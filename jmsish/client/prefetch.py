@@ -30,8 +30,15 @@ class ByteBudget:
         """Whether the budget allows fewer messages than the prefetch count does."""
         return self.max_messages < self._prefetch
 
+    def set_prefetch(self, prefetch: int) -> None:
+        self._prefetch = max(prefetch, 1)
+        self._update_threshold()
+
     def record(self, size: int) -> None:
         """Update the estimate with the size, in bytes, of a message that arrived."""
         self._size_estimate = max(size, self._size_estimate * 3 // 4, 1)
         self.max_messages = max(self._max_bytes // self._size_estimate, 1)
+        self._update_threshold()
+
+    def _update_threshold(self) -> None:
         self.threshold = -1 if self.is_limiting else self._max_bytes // self._prefetch

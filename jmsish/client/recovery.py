@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING
 from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.errors import wrap_error
+from jmsish.client.errors import as_connection_lost, copy_error, wrap_error
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import Interrupted, Procedure, StepFuture, fail
 from jmsish.client.session import ClientSession, LinkOwner
@@ -68,7 +68,8 @@ class ConnectionRecovery:
         while connection.offline and not self._is_cancelled():
             attempt = failover.next_attempt()
             if attempt is None:
-                connection.fail(failover.final_error())
+                reason = failover.final_error()
+                connection.fail(as_connection_lost(reason) if failover.has_connected else reason)
                 return
             target, start_at = attempt
             yield from _pause(connection, start_at)
@@ -93,7 +94,7 @@ class ConnectionRecovery:
     def _check_connected(self) -> None:
         """Raise if the connection was lost, which can happen just after an awaited response arrives."""
         if self._connection.interruption is not None:
-            raise self._connection.interruption
+            raise copy_error(self._connection.interruption)
 
     def _on_attempt_failed(self, error: JMSError) -> None:
         connection = self._connection
@@ -203,7 +204,7 @@ class ConnectionRecovery:
         if owner is None or not (connection.options.close_links_that_fail_on_reconnect or _is_temporary(owner)):
             failure = wrap_error(ConnectionLostError, text, error, error.scope)
             connection.fail(failure)
-            raise failure
+            raise copy_error(failure)
         if owner.failure is None:
             owner.fail(error)
         if isinstance(owner, ClientConsumer):

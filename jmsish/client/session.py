@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delivery_tracker import DeliveryTracker
-from jmsish.client.errors import error_from_peer, unknown_outcome, wrap_error
+from jmsish.client.errors import copy_error, error_from_peer, unknown_outcome, wrap_error
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import SendTracker, messages_in_flight, unwritten_messages
@@ -142,7 +142,7 @@ class ClientSession:
         if self.closed:
             raise IllegalStateError("the session is closed") from self.failure
         if self.failure is not None:
-            raise self.failure
+            raise copy_error(self.failure)
 
     def wait_online(self) -> Procedure[None]:
         """Wait for a reconnect, unless the session closes first."""

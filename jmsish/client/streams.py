@@ -19,6 +19,7 @@ from struct import error as struct_error
 from struct import unpack_from
 from typing import TYPE_CHECKING, Any
 
+from jmsish.client.errors import copy_error
 from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
@@ -118,7 +119,7 @@ class StreamedBody:
         if self._ended:
             return b""
         if self._end_reason is not None:
-            raise self._end_reason
+            raise copy_error(self._end_reason)
         while True:
             if not self._remaining:
                 if not self._next_section():

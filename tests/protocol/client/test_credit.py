@@ -225,3 +225,37 @@ def test_credit_of_an_aborted_delivery_is_replaced(prefetch: int) -> None:
     assert flows(peer) == ["credit 1"]
     peer.enqueue(1)
     assert peer.run(receiving).payload == message(1)
+
+
+def test_raising_the_prefetch_grants_credit() -> None:
+    peer = Peer(prefetch_bytes=None)
+    consumer = peer.consumer(peer.session(AUTO), prefetch=1)
+    peer.take_log()
+    consumer.set_prefetch(8)
+    peer.enqueue(20)
+    assert len(consumer.buffer) == 8
+
+
+def test_surplus_credit_is_withdrawn_after_lowering_the_prefetch() -> None:
+    peer = Peer(prefetch_bytes=None)
+    consumer = peer.consumer(peer.session(AUTO), prefetch=8)
+    peer.take_log()
+    consumer.set_prefetch(1)
+    peer.run(consumer.withdraw_surplus_credit())
+    assert flows(peer) == ["drain", "credit 1"]
+    peer.run(consumer.withdraw_surplus_credit())
+    assert flows(peer) == []
+    peer.enqueue(20)
+    assert len(consumer.buffer) == 1
+
+
+@pytest.mark.parametrize("prefetch", [0, 1])
+def test_a_consumer_that_does_not_poll_takes_only_what_has_arrived(prefetch: int) -> None:
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AUTO), prefetch=prefetch)
+    consumer.polls_broker = False
+    peer.take_log()
+    assert peer.run(consumer.receive(None, wait=False)) is None
+    assert flows(peer) == []
+    peer.enqueue(1)
+    assert (peer.run(consumer.receive(None, wait=False)) is not None) == bool(prefetch)

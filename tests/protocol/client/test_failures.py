@@ -1,0 +1,70 @@
+"""The exceptions that calls raise after a connection, session or link has failed."""
+
+from __future__ import annotations
+
+import pickle
+import traceback
+
+import pytest
+
+from jmsish.codec.states import AmqpError
+from jmsish.errors import (
+    ConnectionLostError,
+    InvalidClientIDError,
+    JMSError,
+    JMSSecurityError,
+    ResourceAllocationError,
+    TransactionRolledBackError,
+)
+from jmsish.modes import AcknowledgeMode
+from tests.support.client.cutting import CuttingRig
+from tests.support.protocol.peer import Peer
+
+
+@pytest.mark.parametrize("owner", ["connection", "session", "consumer", "future"])
+def test_a_stored_failure_does_not_collect_tracebacks(owner):
+    peer = Peer()
+    session = peer.session(AcknowledgeMode.AUTO)
+    consumer = peer.consumer(session)
+    peer.engine.close(AmqpError("amqp:connection:forced", "shutting down"))
+    peer.pump()
+    calls = {"connection": peer.core.check, "session": session.check, "consumer": consumer.check}
+    depths = set()
+    for _ in range(3):
+        with pytest.raises(ConnectionLostError, match="shutting down") as caught:
+            calls.get(owner, consumer.detached.result)()
+        assert caught.value.condition == "amqp:connection:forced"
+        depths.add(len(traceback.extract_tb(caught.value.__traceback__)))
+    assert len(depths) == 1
+    assert peer.core.failure.__traceback__ is None
+
+
+@pytest.mark.parametrize(
+    ("error", "error_class"),
+    [
+        (AmqpError("amqp:resource-limit-exceeded", "idle timeout"), ResourceAllocationError),
+        (AmqpError("amqp:unauthorized-access", "token expired"), JMSSecurityError),
+        (AmqpError("amqp:transaction:timeout", "too slow"), TransactionRolledBackError),
+        (AmqpError("amqp:invalid-field", "taken", {"invalid-field": "container-id"}), InvalidClientIDError),
+    ],
+)
+def test_a_connection_closed_by_the_broker_is_lost_and_keeps_its_class(error, error_class):
+    peer = Peer()
+    peer.engine.close(error)
+    peer.pump()
+    with pytest.raises(ConnectionLostError, match=error.description) as caught:
+        peer.core.check()
+    assert isinstance(caught.value, error_class)
+    assert caught.value.outcome_unknown is False
+    assert isinstance(pickle.loads(pickle.dumps(caught.value)), error_class)
+
+
+def test_a_reconnect_refused_for_its_credentials_is_a_lost_connection():
+    rig = CuttingRig()
+    rig._open_transport = lambda dial: dial.set_exception(JMSSecurityError("wrong password", scope="connection"))
+    rig.cut()
+    rig.pump()
+    with pytest.raises(JMSError, match="wrong password") as caught:
+        rig.core.check()
+    assert isinstance(caught.value, ConnectionLostError)
+    assert isinstance(caught.value, JMSSecurityError)
