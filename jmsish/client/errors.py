@@ -5,7 +5,6 @@ An exception's `description` is always the peer's own text. The host and other c
 
 from __future__ import annotations
 
-from functools import cache
 from typing import TypeVar
 
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
@@ -13,6 +12,8 @@ from jmsish.codec.states import Accepted, AmqpError, Modified, Rejected, Release
 from jmsish.errors import ConnectionLostError, JMSError, SendRejectedError, error_for
 
 E = TypeVar("E", bound=JMSError)
+
+_lost_classes: dict[type[JMSError], type[JMSError]] = {JMSError: ConnectionLostError}
 
 
 def error_from_peer(
@@ -60,11 +61,11 @@ def as_connection_lost(error: JMSError) -> JMSError:
     return lost
 
 
-@cache
 def _with_connection_lost(error_class: type[JMSError]) -> type[JMSError]:
-    if issubclass(ConnectionLostError, error_class):
-        return ConnectionLostError
-    return type(error_class.__name__, (error_class, ConnectionLostError), {"__module__": __name__})
+    if error_class not in _lost_classes:
+        bases = (error_class, ConnectionLostError)
+        _lost_classes[error_class] = type(error_class.__name__, bases, {"__module__": __name__})
+    return _lost_classes[error_class]
 
 
 def copy_error(error: E) -> E:
