@@ -6,6 +6,9 @@ from typing import Literal, TypedDict
 
 from jmsish.options.proxy import Proxy
 
+Password = str | Callable[[], str | Awaitable[str]]
+"""A password, or a function that returns the current one."""
+
 
 class OptionKeywords(TypedDict, total=False):
     """The fields of :class:`ConnectionOptions` and :class:`FailoverOptions`, for ``Unpack[OptionKeywords]``."""

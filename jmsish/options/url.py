@@ -12,6 +12,7 @@ from urllib.parse import unquote
 
 from jmsish.options.connection import CONNECTION_FIELDS, CREDENTIALS, TLS_OPTIONS, ConnectionOptions, make_options
 from jmsish.options.failover import FAILOVER_FIELDS, FailoverOptions
+from jmsish.options.keywords import Password
 from jmsish.options.parameters import read_parameter
 from jmsish.options.suggestions import closest_name
 from jmsish.options.validators import INVALID_HOST_CHARACTER, PicklableFields
@@ -116,7 +117,7 @@ def parse_url(
     url: str,
     *,
     username: str | None = None,
-    password: str | None = None,
+    password: Password | None = None,
     client_id: str | None = None,
     **options: Any,
 ) -> ConnectionTarget:
