@@ -7,12 +7,15 @@ from datetime import timedelta
 from functools import lru_cache
 from types import EllipsisType
 from typing import Any, Protocol
+from uuid import UUID
 
 from jmsish.destination import Destination, Topic, parse_destination
 from jmsish.errors import InvalidDestinationError
 from jmsish.message import Message, body_to_message, json_message
+from jmsish.message.ids import id_from_text, message_id_text
 from jmsish.modes import AcknowledgeMode
 from jmsish.selector import Selector
+from jmsish.types import ULong
 
 
 class ForeignMessage(Protocol):
@@ -43,6 +46,16 @@ Body = (
 Duration = float | timedelta
 """Seconds, or a timedelta."""
 
+MessageID = str | UUID | int | bytes
+"""A value that AMQP allows as a message ID (AMQP 3.2.4). The integer is unsigned and has 64 bits."""
+
+
+class AbsoluteExpiry(int):
+    """A ``time_to_live`` that gives a message's expiry time itself: milliseconds since the epoch, or 0 for never."""
+
+    __slots__ = ()
+
+
 _MAX_SECONDS = 2**62 / 1000  # a deadline must fit AMQP's 64-bit millisecond timestamp
 
 _parse_destination = lru_cache(maxsize=1024)(parse_destination)  # applications name the destination in every send
@@ -56,6 +69,11 @@ def to_seconds(duration: Duration, name: str) -> float:
     if not 0 <= duration <= _MAX_SECONDS:
         raise ValueError(f"{name} must be 0 or more seconds, and finite, not {duration!r}")
     return float(duration)
+
+
+def to_milliseconds(seconds: float) -> int:
+    """Round to milliseconds, but never down to 0, which means no expiry or no delay."""
+    return max(round(seconds * 1000), 1) if seconds else 0
 
 
 def to_positive_seconds(duration: Duration, name: str) -> float:
@@ -79,6 +97,19 @@ def check_integer(value: int, name: str, minimum: int, maximum: int = 2**31 - 1)
 
 def check_priority(priority: int) -> int:
     return check_integer(priority, "priority", 0, 9)
+
+
+def to_message_id(value: MessageID) -> str:
+    """Return the ``jms_message_id`` of a message that is sent with ``message_id=value``."""
+    if isinstance(value, bool) or not isinstance(value, (str, UUID, int, bytes)):
+        raise TypeError(f"message_id must be a str, UUID, int, bytes or None, not {value!r}")
+    if isinstance(value, int):
+        check_integer(value, "message_id", 0, ULong.MAX)
+    elif not value:
+        raise ValueError("message_id must not be empty: pass None for a generated ID")
+    text = message_id_text(id_from_text(value) if isinstance(value, str) else value)
+    assert text is not None
+    return text
 
 
 def check_selector(selector: str | None) -> str | None:

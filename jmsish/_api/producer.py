@@ -7,7 +7,18 @@ from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
 
-from jmsish._api.arguments import Body, Duration, check_priority, compose_message, to_destination, to_seconds
+from jmsish._api.arguments import (
+    AbsoluteExpiry,
+    Body,
+    Duration,
+    MessageID,
+    check_priority,
+    compose_message,
+    to_destination,
+    to_message_id,
+    to_milliseconds,
+    to_seconds,
+)
 from jmsish._api.base import StrictAttributes
 from jmsish._api.listeners import CompletionListener
 from jmsish._api.streams import EMPTY_BODY, stream_message
@@ -24,10 +35,12 @@ from jmsish.modes import DeliveryMode
 
 DEFAULT_PRIORITY = 4  # JMS 3.1, 3.4.10
 
-Overrides = tuple[DeliveryMode | None, int | None, Duration | None, Duration | None, Mapping[str, Any] | None]
-"""The delivery mode, priority, time to live, delivery delay and properties passed to one send."""
+Overrides = tuple[
+    DeliveryMode | None, int | None, Duration | None, Duration | None, Mapping[str, Any] | None, MessageID | None
+]
+"""The delivery mode, priority, time to live, delivery delay, properties and message ID passed to one send."""
 
-_NO_OVERRIDES: Overrides = (None, None, None, None, None)
+_NO_OVERRIDES: Overrides = (None, None, None, None, None, None)
 
 
 class ProducerSettings(StrictAttributes):
@@ -149,9 +162,15 @@ class BaseProducer(ProducerSettings):
         return self._core.session.connection.temporary.current(to_destination(destination))
 
     def _compose(
-        self, body: Body, json: object, stream: object, correlation_id: str | None, reply_to: Destination | str | None
+        self,
+        body: Body,
+        json: object,
+        stream: object,
+        correlation_id: str | None,
+        reply_to: Destination | str | None,
+        jms_type: str | None,
     ) -> Message:
-        """Create the message for a send with ``json``, ``correlation_id`` or ``reply_to``."""
+        """Create the message for a send with ``json``, ``correlation_id``, ``reply_to`` or ``type``."""
         if stream is not None:
             if json is not ...:
                 raise TypeError("pass either stream= or json=, not both")
@@ -161,6 +180,8 @@ class BaseProducer(ProducerSettings):
             message.jms_correlation_id = correlation_id
         if reply_to is not None:
             message.jms_reply_to = to_destination(reply_to)
+        if jms_type is not None:
+            message.jms_type = jms_type
         return message
 
     def _encode(
@@ -218,7 +239,7 @@ class BaseProducer(ProducerSettings):
                 prefixes=connection.prefixes,
                 delivery_mode=int(self._delivery_mode),
                 priority=self._priority,
-                ttl=int(self._time_to_live * 1000),
+                ttl=to_milliseconds(self._time_to_live),
                 id_prefix=None if self._disable_message_id else self._id_prefix,
                 stamped=not self._disable_message_timestamp,
                 jmsx_user_id=connection.user_id,
@@ -238,15 +259,15 @@ class BaseProducer(ProducerSettings):
         time_to_live: Duration | None,
         delivery_delay: Duration | None,
         properties: Mapping[str, Any] | None,
+        message_id: MessageID | None,
     ) -> tuple[Message, bytes, DeliveryMode]:
         """Set the headers that JMS assigns on send, and return the message, its encoding and its delivery mode."""
         validate_names = self._core.session.connection.options.validate_property_names
         message = body if isinstance(body, Message) else body_to_message(body, validate_names)
-        if properties:
+        if properties is not None:
             message.validate_property_names &= validate_names
             set_properties(message, properties)
         mode = self._delivery_mode if delivery_mode is None else DeliveryMode(delivery_mode)
-        ttl = self._time_to_live if time_to_live is None else to_seconds(time_to_live, "time_to_live")
         delay = self._delivery_delay if delivery_delay is None else to_seconds(delivery_delay, "delivery_delay")
         if delay:
             self._core.check_delay(destination)
@@ -254,17 +275,29 @@ class BaseProducer(ProducerSettings):
         if connection.temporary.aliases and message.jms_reply_to is not None:  # a reconnect may have renamed it
             message.jms_reply_to = connection.temporary.current(message.jms_reply_to)
         now = connection.wall_milliseconds()
+        if isinstance(time_to_live, AbsoluteExpiry):
+            expiration = int(time_to_live)
+            ttl = max(expiration - now, 1) if expiration else 0
+        else:
+            seconds = self._time_to_live if time_to_live is None else to_seconds(time_to_live, "time_to_live")
+            ttl = to_milliseconds(seconds) if seconds else 0
+            expiration = None
         number = self._core.sequence_number = self._core.sequence_number + 1
+        if message_id is not None:
+            message_id = to_message_id(message_id)
+        elif not self._disable_message_id:
+            message_id = f"{self._id_prefix}{number}"
         payload = encode_for_send(
             message,
-            message_id=None if self._disable_message_id else f"{self._id_prefix}{number}",
+            message_id=message_id,
             timestamp=0 if self._disable_message_timestamp else now,
             now=now,
             destination=destination,
             delivery_mode=mode,
             priority=self._priority if priority is None else check_priority(priority),
-            ttl=int(ttl * 1000),
-            delivery_time=now + int(delay * 1000) if delay else 0,
+            ttl=ttl,
+            expiration=expiration,
+            delivery_time=now + to_milliseconds(delay) if delay else 0,
             prefixes=connection.prefixes,
             jmsx_user_id=connection.user_id,
             delay_annotation=connection.profile.delay_annotation,

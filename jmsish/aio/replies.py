@@ -15,6 +15,7 @@ from jmsish.aio.session import Session
 from jmsish.destination import Destination
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
 from jmsish.message import Message
+from jmsish.message.ids import message_id_text
 
 _log = logging.getLogger("jmsish.app")
 
@@ -88,7 +89,8 @@ class ReplyQueue:
         request = self._pending.get(correlation_id)
         if request is None:  # many JMS responders return the request's message ID instead
             pending = self._pending.copy().values()
-            request = next((each for each in pending if each.message.jms_message_id == correlation_id), None)
+            answered = message_id_text(reply._correlation_id) or ""
+            request = next((each for each in pending if each.message.jms_message_id == answered), None)
         if request is None:
             _log.debug("discarded a late or unknown reply with correlation ID %r", correlation_id)
         else:

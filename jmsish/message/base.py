@@ -18,7 +18,7 @@ from jmsish.message.conversions import convert, jms_type_of, to_jms_type
 from jmsish.message.fields import GROUP_PROPERTIES, MessageSource
 from jmsish.message.ids import correlation_id_text, id_from_text
 from jmsish.message.names import check_name
-from jmsish.message.values import check_body_type, copy_mutable, property_value
+from jmsish.message.values import check_body_type, copy_mutable, exposed_property, property_value
 from jmsish.modes import DeliveryMode
 from jmsish.types import Char, UInt
 
@@ -58,9 +58,10 @@ _PICKLED_SLOTS = {
 class Properties(MutableMapping[str, Any]):
     """A live, mutable view of a message's properties. Get it from :attr:`Message.properties`.
 
-    Values are booleans, numbers of up to 64 bits, strings or None. Assignment raises ``ValueError`` for an invalid
-    name, ``MessageFormatError`` for an unsupported value, and ``MessageNotWriteableError`` on a received message
-    until ``clear_properties()`` is called.
+    JMS defines booleans, numbers of up to 64 bits, strings and None as values. Bytes, UUIDs, the classes of
+    :mod:`jmsish.types` and any value that was received as a property can be set too, and keep their AMQP type.
+    Assignment raises ``ValueError`` for an invalid name, ``MessageFormatError`` for an unsupported value, and
+    ``MessageNotWriteableError`` on a received message until ``clear_properties()`` is called.
     """
 
     __slots__ = ("_message",)
@@ -74,7 +75,7 @@ class Properties(MutableMapping[str, Any]):
             if value is None:
                 raise KeyError(name)
             return value
-        return self._message._properties[name]
+        return exposed_property(self._message._properties[name])
 
     def _get_reserved(self, name: str) -> Any:
         value = getattr(self._message, _RESERVED_PROPERTIES[name][0])
@@ -476,7 +477,7 @@ class Message:
         In :attr:`properties`, reserved names such as ``JMSXUserID`` and ``JMSXDeliveryCount`` refer to AMQP fields.
         Use this attribute to read an application property that has such a name.
         """
-        return {name: copy_mutable(value) for name, value in self._properties.items()}
+        return {name: exposed_property(value) for name, value in self._properties.items()}
 
     def clear_properties(self) -> None:
         """Remove all properties and make them writable. The headers and body are kept."""

@@ -14,6 +14,9 @@ from uuid import UUID
 from jmsish.errors import MessageFormatError
 from jmsish.types import ULong
 
+TYPED_ID_PREFIX = "ID:AMQP_"
+"""A JMS string that does not start with this is sent as it is."""
+
 _TYPE_PREFIX = re.compile(r"ID:AMQP_(UUID|ULONG|BINARY|NO_PREFIX|STRING):", re.ASCII)
 _UUID_TEXT = re.compile(r"[0-9a-fA-F]{8}-(?:[0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}")
 _HEX_TEXT = re.compile(r"(?:[0-9a-fA-F]{2})*")

@@ -1,6 +1,7 @@
 """Validate and copy the values stored in messages, so that no two messages share a mutable container.
 
-An ObjectMessage accepts any AMQP value. Properties, map entries and stream values accept only JMS scalar types.
+An ObjectMessage accepts any AMQP value, and a property any simple AMQP value. Map entries and stream values accept
+only JMS scalar types.
 """
 
 from __future__ import annotations
@@ -33,9 +34,9 @@ from jmsish.types import (
     UShort,
 )
 
-_PROPERTY_TYPES = frozenset({type(None), bool, float, str, Byte, Short, Int, Long, Float, Double})
-_ITEM_TYPES = _PROPERTY_TYPES | {Char, bytes}
-_SCALARS = _ITEM_TYPES | {UUID, UByte, UShort, UInt, ULong, Timestamp, Symbol, Decimal32, Decimal64, Decimal128, Array}
+_ITEM_TYPES = frozenset({type(None), bool, float, str, Byte, Short, Int, Long, Float, Double, Char, bytes})
+_SIMPLE_TYPES = _ITEM_TYPES | {UUID, UByte, UShort, UInt, ULong, Timestamp, Symbol, Decimal32, Decimal64, Decimal128}
+_SCALARS = _SIMPLE_TYPES | {Array}
 
 # Subclasses of built-in types that must not be silently converted to their base type.
 _DISTINCT_AMQP_TYPES = (Char, Symbol, Timestamp, UByte, UShort, UInt, ULong, Decimal32)
@@ -75,10 +76,41 @@ def _check_scalar(value: Any, label: str, key: object, allowed: frozenset[type],
     return builtin
 
 
+class ReceivedList(list[Any]):
+    """A list that arrived as a property."""
+
+    __slots__ = ()
+
+
+class ReceivedMap(dict[Any, Any]):
+    """A map that arrived as a property."""
+
+    __slots__ = ()
+
+
 def property_value(value: Any, name: str) -> Any:
-    """Return the value to store for a property, or raise MessageFormatError (JMS 3.5.2)."""
-    hint = "expected a bool, int, float, str or None"
-    return _check_scalar(value, "property", name, _PROPERTY_TYPES, hint)
+    """Return the value to store for a property, or raise MessageFormatError.
+
+    AMQP 3.2.5 forbids lists and maps, and brokers may refuse or drop them. Some peers send them anyway, so those that
+    arrived as properties can be set again.
+    """
+    cls = type(value)
+    if cls in _SIMPLE_TYPES:
+        return value
+    if cls in (ReceivedList, ReceivedMap, Array, Described):
+        return copy_value(value)
+    hint = "expected a bool, int, float, str, bytes, UUID, None or a class of jmsish.types"
+    return _check_scalar(value, "property", name, _SIMPLE_TYPES, hint)
+
+
+def exposed_property(value: Any) -> Any:
+    """Return a stored property for the application, copying a list or map and marking it as received."""
+    cls = type(value)
+    if cls is list:
+        return ReceivedList(copy_mutable(value))
+    if cls is dict:
+        return ReceivedMap(copy_mutable(value))
+    return copy_mutable(value) if cls is Described else value
 
 
 def item_value(value: Any, label: str, key: object) -> Any:

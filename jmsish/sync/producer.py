@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.arguments import Body, Duration
+from jmsish._api.arguments import Body, Duration, MessageID
 from jmsish._api.listeners import CompletionListener, check_not_in_completion
 from jmsish._api.producer import BaseProducer, Overrides
 from jmsish._api.streams import FrameSplitter, message_size, read_chunks, stream_size
@@ -47,6 +47,8 @@ class MessageProducer(BaseProducer, Closeable):
         json: object = ...,
         correlation_id: str | None = None,
         reply_to: Destination | str | None = None,
+        message_id: MessageID | None = None,
+        type: str | None = None,
     ) -> None:
         """Send a message.
 
@@ -68,6 +70,9 @@ class MessageProducer(BaseProducer, Closeable):
             json: A JSON value, dataclass or pydantic model to send as a ``TextMessage``, instead of a body.
             correlation_id: The message's correlation ID.
             reply_to: The destination for replies.
+            message_id: The message's ID, instead of a generated one: a string, UUID, unsigned integer or bytes. The
+                ``jms_message_id`` of a received message is sent with the AMQP type that it arrived with.
+            type: The message's ``jms_type``.
 
         Raises:
             MessageFormatError: The body or a property has an unsupported type.
@@ -84,9 +89,9 @@ class MessageProducer(BaseProducer, Closeable):
             target = core.destination
             if target is None or destination is not None:
                 target = self._choose_destination(destination)
-            if json is not ... or correlation_id is not None or reply_to is not None:
-                message_or_body = self._compose(message_or_body, json, stream, correlation_id, reply_to)
-            overrides = (delivery_mode, priority, time_to_live, delivery_delay, properties)
+            if json is not ... or correlation_id is not None or reply_to is not None or type is not None:
+                message_or_body = self._compose(message_or_body, json, stream, correlation_id, reply_to, type)
+            overrides = (delivery_mode, priority, time_to_live, delivery_delay, properties, message_id)
             if not core.has_own_link:
                 core = driver.run(core.producer_for(target))
             if stream is not None:

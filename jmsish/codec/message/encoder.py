@@ -37,7 +37,7 @@ from jmsish.codec.message.send_template import (
 from jmsish.destination import Destination, Prefixes, wire_name
 from jmsish.message import BytesMessage, Message, TextMessage, body_to_message
 from jmsish.message.fields import AMQP_SEQUENCE, AMQP_VALUE, DATA, DELIVERY_TIME, JMS_ANNOTATIONS, OCTET_STREAM
-from jmsish.message.ids import id_from_text
+from jmsish.message.ids import TYPED_ID_PREFIX, id_from_text
 from jmsish.modes import DeliveryMode
 from jmsish.types import Long, Symbol, UInt
 
@@ -59,6 +59,7 @@ def encode_for_send(
     delivery_mode: int,
     priority: int,
     ttl: int,
+    expiration: int | None = None,
     delivery_time: int = 0,
     prefixes: Prefixes = _NO_PREFIXES,
     jmsx_user_id: str | None = None,
@@ -66,15 +67,17 @@ def encode_for_send(
 ) -> bytes:
     """Encode a message and set the headers that JMS assigns on send.
 
-    Times are milliseconds since the epoch and ``ttl`` is in milliseconds; 0 means unset. ``timestamp`` is 0 and
-    ``message_id`` None if the producer disables them. ``delay_annotation`` names the annotation that this broker
-    expects instead of ``x-opt-delivery-time``. An unmodified received body is forwarded without re-encoding.
+    Times are milliseconds since the epoch and ``ttl`` is in milliseconds; 0 means unset. ``expiration`` defaults to
+    ``now + ttl``. ``timestamp`` is 0 and ``message_id`` None if the producer disables them. ``delay_annotation`` names
+    the annotation that this broker expects instead of ``x-opt-delivery-time``. An unmodified received body is forwarded
+    without re-encoding.
 
     Raises:
         ValueError: A value cannot be encoded. The message is left unchanged.
     """
-    expiration = now + ttl if ttl else 0
-    if message._plain and not delivery_time:
+    if expiration is None:
+        expiration = now + ttl if ttl else 0
+    if message._plain and not delivery_time and (message_id is None or not message_id.startswith(TYPED_ID_PREFIX)):
         id_bytes = b"" if message_id is None else message_id.encode()
         id_size = -1 if message_id is None else len(id_bytes)
         content_type, reply_to = message._content_type, message._reply_to

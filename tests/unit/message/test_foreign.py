@@ -96,14 +96,15 @@ def test_property_value_conversions(value: Any, readable: dict[str, Any], read: 
     else:
         refused(lambda: get("a"))
     found = message.get_object_property("a")
-    assert found == value and type(found) is type(value)
+    assert found == value
+    assert isinstance(found, type(value)) if isinstance(value, (list, dict)) else type(found) is type(value)
 
 
 @pytest.mark.parametrize("value", [value for value, _ in RULES], ids=IDS)
 def test_foreign_values_survive_forwarding(value: Any) -> None:
     message = received((AMQP_VALUE, {"a": value}), kind=2, properties={"a": value})
     again: Any = round_trip(message)
-    for found in (again.get_object("a"), again.properties["a"]):
+    for found in (again.get_object("a"), again._properties["a"]):
         assert found == value and type(found) is type(value)
 
 

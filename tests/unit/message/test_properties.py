@@ -128,9 +128,7 @@ def test_members_of_enumerations_are_their_values(value: Any, plain: Any) -> Non
     assert message.properties["a"] == plain and type(message.properties["a"]) is type(plain)
 
 
-@pytest.mark.parametrize(
-    "value", [b"x", [1], {"a": 1}, object(), 2**63, Char("x"), Symbol("x"), Timestamp(1), UInt(1), IDENTITY, 1j]
-)
+@pytest.mark.parametrize("value", [[1], {"a": 1}, object(), 2**63, 1j])
 def test_unsupported_values_are_rejected(value: Any) -> None:
     message = TextMessage("x")
     for write in (message.properties.__setitem__, message.set_object_property):

@@ -115,8 +115,9 @@ async def test_non_jms_values_are_rejected(api: Api, value: Any, name: str) -> N
     producer = await env.session.create_producer(env.destination)
     with pytest.raises(jmsish.MessageFormatError, match=f"^item 'orders' .*type {name}: "):
         await producer.send({"ok": 1, "orders": value})
-    with pytest.raises(jmsish.MessageFormatError, match=f"^property 'orders' .*type {name}: "):
-        await producer.send("x", properties={"orders": value})
+    if name not in ("UUID", "UInt"):  # a property can hold any simple AMQP type
+        with pytest.raises(jmsish.MessageFormatError, match=f"^property 'orders' .*type {name}: "):
+            await producer.send("x", properties={"orders": value})
     with pytest.raises(jmsish.MessageFormatError, match=f"^value 1 .*type {name}: "):
         await producer.send([0, value])
     (received,) = await send_and_receive(env, "next")
