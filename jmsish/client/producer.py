@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from jmsish.client import links
-from jmsish.client.errors import error_from_peer, message_too_large, unknown_outcome
+from jmsish.client.errors import copy_error, error_from_peer, message_too_large, unknown_outcome
 from jmsish.client.operations import Interrupted, Procedure, StepFuture, close_quietly, complete, fail
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
 from jmsish.client.send_tracker import Completion, SendContext
@@ -108,7 +108,7 @@ class ClientProducer:
         if self.closed:
             raise IllegalStateError("the producer is closed") from self.failure
         if self.failure is not None:
-            raise self.failure
+            raise copy_error(self.failure)
         session = self.session
         if session.closed or session.failure is not None:
             session.check()
