@@ -134,6 +134,11 @@ class ConnectionOptions(ValidatedOptions):
     """
     populate_user_id: bool = option(False, FLAG)
     """Whether sent messages carry the user name as ``JMSXUserID``."""
+    jms_annotations: bool = option(True, FLAG)
+    """Whether sent messages carry the annotations of the JMS mapping, such as ``x-opt-jms-msg-type``. Set it to False
+    for plain AMQP peers. Receivers then infer the message class, and cannot tell a topic from a queue in
+    ``jms_reply_to``.
+    """
     validate_property_names: bool = option(True, FLAG)
     """Whether property names must be JMS identifiers. Set it to False to send names such as ``x-request-id``."""
 

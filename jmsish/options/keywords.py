@@ -45,6 +45,7 @@ class OptionKeywords(TypedDict, total=False):
     tracing: object
     max_message_size: int | None
     populate_user_id: bool
+    jms_annotations: bool
     validate_property_names: bool
     sasl_mechanisms: str | Sequence[str] | None
     cbs: bool
