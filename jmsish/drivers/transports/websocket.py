@@ -13,6 +13,8 @@ from ipaddress import ip_address
 from typing import Any
 from urllib.parse import urlsplit
 
+from jmsish._extras import install_hint
+
 SUBPROTOCOL = "amqp"
 """See AMQP WebSocket Binding 1.0, 2.1."""
 
@@ -64,7 +66,7 @@ def _import_wsproto() -> Any:
         import wsproto.events
         import wsproto.utilities
     except ImportError as error:
-        raise ImportError("AMQP over WebSocket needs wsproto: pip install 'jmsish[ws]'") from error
+        raise ImportError(f"AMQP over WebSocket needs wsproto: {install_hint('ws')}") from error
     return wsproto
 
 

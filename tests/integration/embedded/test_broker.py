@@ -279,7 +279,7 @@ def test_configured_websocket_listener() -> None:
 
 def test_missing_wsproto_error_names_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "wsproto", None)
-    with EmbeddedBroker() as broker, pytest.raises(ImportError, match=r"pip install 'jmsish\[ws\]'"):
+    with EmbeddedBroker() as broker, pytest.raises(ImportError, match='pip install "wsproto'):
         broker.listen(protocol="ws")
 
 

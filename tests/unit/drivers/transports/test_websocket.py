@@ -611,7 +611,7 @@ def test_amqp_session_with_one_byte_per_frame() -> None:
 
 def test_without_wsproto_the_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "wsproto", None)
-    with pytest.raises(ImportError, match=r"pip install 'jmsish\[ws\]'"):
+    with pytest.raises(ImportError, match='pip install "wsproto'):
         ClientWebSocket("h", "/")
 
 
