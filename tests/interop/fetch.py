@@ -19,6 +19,7 @@ QPID_JMS = "2.10.0"
 ARTEMIS = os.environ.get("JMSISH_ARTEMIS") or "2.56.0"
 BROKER_J = "9.2.1"
 CLASSIC = os.environ.get("JMSISH_CLASSIC") or "6.1.6"
+OLDER_RELEASES = bool(os.environ.get("JMSISH_ARTEMIS") or os.environ.get("JMSISH_CLASSIC"))
 RABBITMQ = "4.2.5"
 GO_AMQP = "github.com/Azure/go-amqp"
 GO_AMQP_VERSION = "v1.7.0"
@@ -74,12 +75,12 @@ def program(name: str, needed_by: str) -> str:
 
 def proton() -> None:
     if importlib.util.find_spec("proton") is None:
-        raise Missing("python-qpid-proton is not installed (pip install 'jmsish[peers]', needs a C compiler)")
+        raise Missing("python-qpid-proton is not installed (pip install '.[peers]', needs a C compiler)")
 
 
 def stomp() -> None:
     if importlib.util.find_spec("stomp") is None:
-        raise Missing("stomp.py is not installed (pip install 'jmsish[peers]')")
+        raise Missing("stomp.py is not installed (pip install '.[peers]')")
 
 
 def rhea() -> Path:
