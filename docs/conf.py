@@ -14,7 +14,7 @@ from sphinx.addnodes import desc, pending_xref
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from jmsish.cli.main import build_parser  # noqa: E402
+from jmsish.cli.main import COMMANDS, build_parser  # noqa: E402
 
 project = "jmsish"
 author = "The jmsish developers"
@@ -57,8 +57,9 @@ def command_help(*command):
 
 def subcommand_sections(*command):
     """Yield a Markdown section for each subcommand, including nested ones such as `user add`."""
-    listing = re.search(r"^  (?:COMMAND|ACTION)\n((?: {4}.*\n)+)", command_help(*command), re.MULTILINE)
-    for name in re.findall(r"^ {4}(\w+)", listing[1], re.MULTILINE) if listing else ():
+    listing = re.search(r"^  ACTION\n((?: {4}.*\n)+)", command_help(*command), re.MULTILINE)
+    actions = re.findall(r"^ {4}(\w+)", listing[1], re.MULTILINE) if listing else ()
+    for name in actions if command else COMMANDS:
         path = (*command, name)
         yield f"\n##{'#' * len(path)} {' '.join(path)}\n\n```text\n{command_help(*path)}```\n"
         yield from subcommand_sections(*path)
