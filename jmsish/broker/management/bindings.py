@@ -32,6 +32,7 @@ from jmsish.broker.management.request import (
     ManagementError,
     RequestContext,
     Response,
+    bad_request_on,
     parse_json_string,
 )
 from jmsish.errors import InvalidDestinationError, JMSError
@@ -136,20 +137,19 @@ def _stage_bind(changes: ChangeSet, item: RequestedBinding, connection: ManagedC
     where = f"{item.where} ({item.target!r}, key {item.key!r})"
     target = _find_target(exchange, item)
     check_binding(connection, exchange, item.key, item.target)
-    try:
+    with bad_request_on(TypeError, ValueError, JMSError, prefix=f"{where}: "):
         key, options = parse_binding(exchange.type, item.key, item.arguments)
-        existing = changes.table.find(target_id(target), key)
-        if existing is not None and existing.options != options and not item.replace:
-            raise ManagementError(
-                CONFLICT,
-                f"{where}: {exchange.name!r} has this binding with different arguments, "
-                f"{existing.binding.arguments!r}: remove it first, or set replace to true",
-            )
+    existing = changes.table.find(target_id(target), key)
+    if existing is not None and existing.options != options and not item.replace:
+        raise ManagementError(
+            CONFLICT,
+            f"{where}: {exchange.name!r} has this binding with different arguments, "
+            f"{existing.binding.arguments!r}: remove it first, or set replace to true",
+        )
+    try:
         return changes.bind(target, item.key, None, item.arguments, replace=item.replace)
     except InvalidDestinationError as error:
         raise ManagementError(NOT_FOUND, f"{where}: {error}") from None
-    except (ValueError, TypeError, JMSError) as error:
-        raise ManagementError(BAD_REQUEST, f"{where}: {error}") from None
 
 
 def _stage_unbind(changes: ChangeSet, item: RequestedBinding) -> None:
@@ -157,11 +157,9 @@ def _stage_unbind(changes: ChangeSet, item: RequestedBinding) -> None:
     exchange = changes.exchange
     where = f"{item.where} ({item.target!r}, key {item.key!r})"
     target = _find_target(exchange, item)
-    try:
-        removed = changes.unbind(target, item.key)
-    except (ValueError, TypeError) as error:
-        raise ManagementError(BAD_REQUEST, f"{where}: {error}") from None
-    if not removed:
+    with bad_request_on(ValueError, prefix=f"{where}: "):
+        key = exchange.normalise_key(item.key)
+    if not changes.unbind(target, key):
         raise ManagementError(NOT_FOUND, f"{where}: there is no such binding in {exchange.name!r}")
 
 
@@ -181,7 +179,8 @@ def _find_target(exchange: Exchange, item: RequestedBinding) -> Queue | Exchange
 
 
 def _find_staged(changes: ChangeSet, item: RequestedBinding) -> ActiveBinding | None:
-    key = changes.exchange.normalise_key(item.key)
+    with bad_request_on(ValueError):
+        key = changes.exchange.normalise_key(item.key)
     return changes.table.find(target_id(_find_target(changes.exchange, item)), key)
 
 
@@ -357,6 +356,8 @@ def unbind_as_broker_j(context: RequestContext) -> ResponseOrFuture:
     """Handle Broker-J's ``unbind``, which returns whether the binding existed."""
     exchange = _EXCHANGES.find(context.broker, context.name)
     item = _read_item(context.argument, "the binding")
+    with bad_request_on(ValueError):
+        key = exchange.normalise_key(item.key)
     return _apply(
-        context, exchange, lambda changes: Response(OK, "OK", changes.unbind(_find_target(exchange, item), item.key))
+        context, exchange, lambda changes: Response(OK, "OK", changes.unbind(_find_target(exchange, item), key))
     )

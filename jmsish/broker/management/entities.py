@@ -10,8 +10,17 @@ from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Final
 
+from jmsish.broker.common.names import check_queue_name
+from jmsish.broker.config.exchanges import check_name
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, SETTING_NAMES, QueueSettings
-from jmsish.broker.management.request import BAD_REQUEST, CONFLICT, NOT_FOUND, EntityType, ManagementError
+from jmsish.broker.management.request import (
+    BAD_REQUEST,
+    CONFLICT,
+    NOT_FOUND,
+    EntityType,
+    ManagementError,
+    bad_request_on,
+)
 from jmsish.broker.management.views import ConnectionView, QueueView, SubscriptionView, ViewableConnection
 from jmsish.broker.security.permissions import Permissions
 from jmsish.codec.states import AmqpError
@@ -56,12 +65,17 @@ class QueueEntity(EntityType["ManagedBroker"]):
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if name in broker.nodes.queues:
             raise ManagementError(CONFLICT, f"the queue {name!r} already exists")
-        broker.declare_queue(name, **_queue_settings(attributes))
+        settings = _queue_settings(attributes)
+        with bad_request_on(TypeError, ValueError):
+            check_queue_name(name, "a queue")
+            QueueSettings.from_mapping(settings, f"the queue {name!r}")
+        broker.declare_queue(name, **settings)
         return self.read(broker, name)
 
     def update(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         current, changes = self.find(broker, name).settings, _queue_settings(attributes)
-        QueueSettings.from_mapping(changes, f"the queue {name!r}")  # gives better errors than replace()
+        with bad_request_on(TypeError, ValueError):
+            QueueSettings.from_mapping(changes, f"the queue {name!r}")
         broker.declare_queue(name, **asdict(replace(current, **changes)))
         return self.read(broker, name)
 
@@ -119,7 +133,10 @@ def coerce(value: Any, expected: type) -> Any:
         if expected is float:
             with suppress(ValueError):  # validation reports it later
                 return float(value)
-        return int(value) if expected is int and value.isascii() and value.isdigit() else value
+        if expected is int and value.isascii() and value.isdigit():
+            with suppress(ValueError):  # too many digits
+                return int(value)
+        return value
     return int(value) if type(value) is not bool and isinstance(value, int) else value
 
 
@@ -135,11 +152,16 @@ class TopicEntity(EntityType["ManagedBroker"]):
             raise ManagementError(CONFLICT, f"the exchange {name!r} already exists")
         if attributes:
             raise ManagementError(BAD_REQUEST, f"a topic has no setting {next(iter(attributes))!r}")
+        with bad_request_on(ValueError):
+            check_name(name)
         broker.declare_exchange(name, self.name)
         return self.read(broker, name)
 
     def delete(self, broker: ManagedBroker, name: str) -> None:
-        broker.delete_exchange(self.find(broker, name).name)
+        exchange = self.find(broker, name)
+        with bad_request_on(ValueError):
+            broker.nodes.exchanges.check_deletable(exchange)
+        broker.delete_exchange(name)
 
     def blocking_exchange(self, broker: ManagedBroker, name: str) -> Exchange | None:
         return self.find(broker, name)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.config.bindings import DIRECT, EXCHANGE, FANOUT, HEADERS, QUEUE, TOPIC, Binding
-from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES
+from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettings
 from jmsish.broker.exchanges.bindings import ActiveBinding
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.registry import DEFAULT_EXCHANGE_SETTINGS
@@ -22,6 +22,7 @@ from jmsish.broker.management.request import (
     NOT_FOUND,
     EntityType,
     ManagementError,
+    bad_request_on,
     parse_json_string,
 )
 from jmsish.errors import InvalidDestinationError
@@ -85,8 +86,11 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
         return self._declare(broker, name, exchange.type, settings)
 
     def _declare(self, broker: ManagedBroker, name: str, type: str, settings: dict[str, Any]) -> dict[str, Any]:
+        with bad_request_on(TypeError, ValueError):
+            ExchangeSettings.from_mapping(settings, f"the exchange {name!r}")
         try:
-            broker.declare_exchange(name, type, **settings)
+            with bad_request_on(ValueError):
+                broker.declare_exchange(name, type, **settings)
         except InvalidDestinationError as error:
             raise ManagementError(BAD_REQUEST, f"alternate: {error}") from None
         return self.read(broker, name)
@@ -100,6 +104,8 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
         if exchange.alternate_of:
             users = ", ".join(repr(other.name) for other in exchange.alternate_of)
             raise ManagementError(CONFLICT, f"the exchange {name!r} is in use: it is the alternate of {users}")
+        with bad_request_on(ValueError):
+            broker.nodes.exchanges.check_deletable(exchange)
         broker.delete_exchange(name)
 
     def blocking_exchange(self, broker: ManagedBroker, name: str) -> Exchange | None:
@@ -229,7 +235,8 @@ def split_binding_identity(broker: ManagedBroker, name: str) -> tuple[Exchange, 
     candidates = []
     slashes = [index for index, char in enumerate(rest) if char == "/"][:_MAX_SLASHES]
     for split in (*slashes, len(rest)):
-        queue, key = rest[:split], exchange.normalise_key(rest[split + 1 :])
+        with bad_request_on(ValueError):
+            queue, key = rest[:split], exchange.normalise_key(rest[split + 1 :])
         candidates.append((f"{QUEUE}:{queue}", key))
         if queue.startswith(EXCHANGE_PREFIX):
             candidates.append((f"{EXCHANGE}:{queue[len(EXCHANGE_PREFIX) :]}", key))

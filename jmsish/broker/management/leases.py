@@ -23,6 +23,7 @@ from jmsish.broker.management.request import (
     ManagementError,
     RequestContext,
     Response,
+    bad_request_on,
     parse_json_string,
 )
 
@@ -140,7 +141,8 @@ def staged_changes(context: RequestContext, id: str | None, names: Sequence[str]
     """
     freeze = _require_lease(context, id).freeze
     # freeze.holds omits exchanges that have been deleted.
-    holds = [freeze.hold_of(name) for name in names] if names else list(freeze.holds)
+    with bad_request_on(ValueError):
+        holds = [freeze.hold_of(name) for name in names] if names else list(freeze.holds)
     savepoints = [(hold, hold.changes.savepoint()) for hold in holds]
     try:
         yield [hold.changes for hold in holds]

@@ -7,12 +7,14 @@ correlation id, or else its message id. Operations that must wait return a futur
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from jmsish.broker.config import ConfigurationError
 from jmsish.broker.management import bindings, leases
 from jmsish.broker.management.authorization import check_redirect, check_targets
 from jmsish.broker.management.entities import (
@@ -44,6 +46,7 @@ from jmsish.broker.management.request import (
     Request,
     RequestContext,
     Response,
+    bad_request_on,
 )
 from jmsish.codec.decoder import DecodeError
 from jmsish.codec.message import (
@@ -68,6 +71,8 @@ from jmsish.types import Int
 if TYPE_CHECKING:
     from jmsish.broker.management.bindings import ResponseOrFuture
     from jmsish.broker.security.permissions import Permissions
+
+_log = logging.getLogger("jmsish.broker")
 
 OPERATIONS: Final = (
     "CREATE", "READ", "UPDATE", "DELETE", "QUERY", "PURGE", "REDIRECT", "BIND", "UNBIND", "REBIND", "FREEZE", "THAW",
@@ -137,7 +142,7 @@ def _process(payload: bytes, entity_types: EntityTypes, dispatch: Callable[[Requ
     response: ResponseOrFuture
     try:
         if len(payload) > MAX_REQUEST_SIZE:
-            raise ValueError(f"the request has {len(payload)} bytes; the limit is {MAX_REQUEST_SIZE}")
+            raise ManagementError(BAD_REQUEST, f"the request has {len(payload)} bytes; the limit is {MAX_REQUEST_SIZE}")
         request = _parse_request(message, entity_types)
         response = _discover(entity_types, request) if request.operation in DISCOVERY_OPERATIONS else dispatch(request)
     except Exception as error:
@@ -156,6 +161,8 @@ def _completed_response(done: Future[Response]) -> Response:
     if error is None:
         return done.result()
     response = _error_response(error)
+    if response.status == INTERNAL_ERROR:
+        return response  # the log record needs the traceback
     # The future holds the error, whose traceback leads back to the object that holds the future. Break that cycle.
     cause: BaseException | None = error
     while cause is not None:
@@ -171,13 +178,12 @@ _STATUSES: Final[tuple[tuple[type[Exception], int], ...]] = (
     (InvalidDestinationError, NOT_FOUND),
     (ResourceAllocationError, CONFLICT),
     (JMSError, BAD_REQUEST),
-    (ValueError, BAD_REQUEST),
-    (TypeError, BAD_REQUEST),
+    (ConfigurationError, BAD_REQUEST),
 )
 
 
 def _error_response(error: BaseException) -> Response:
-    """Convert an expected error to a response; re-raise any other."""
+    """Convert an error to a response. An unexpected one is a bug: log its traceback, but do not send its text."""
     if isinstance(error, ManagementError):
         return Response(error.status, str(error), None)
     if isinstance(error, DecodeError):
@@ -185,7 +191,8 @@ def _error_response(error: BaseException) -> Response:
     for error_type, status in _STATUSES:
         if isinstance(error, error_type):
             return Response(status, str(error), None)
-    raise error
+    _log.error("internal error in a management operation", exc_info=error)
+    return Response(INTERNAL_ERROR, f"internal error ({type(error).__name__}); see the broker's log", None)
 
 
 def _parse_request(message: ReceivedMessage, entity_types: EntityTypes) -> Request:
@@ -315,7 +322,8 @@ def _redirect(context: RequestContext) -> Response:
     target = context.text("target")
     if target:
         check_redirect(context.connection, context.name, target)
-        context.broker.redirect(context.name, target)
+        with bad_request_on(ValueError):
+            context.broker.redirect(context.name, target)
         return Response(OK, "OK", {"redirected_to": target})
     return Response(OK, "OK", {"redirected_to": None, "moved": context.broker.end_redirect(context.name)})
 
@@ -408,13 +416,8 @@ def _encode_response(properties: list[Any], response: Response) -> bytes:
         correlation = properties[MESSAGE_ID]
     try:
         return _response_message(properties[REPLY_TO], correlation, response)
-    except (TypeError, ValueError) as error:
-        # A binding created in-process can have any Python value as an argument.
-        return _response_message(
-            properties[REPLY_TO],
-            correlation,
-            Response(INTERNAL_ERROR, f"the response cannot be encoded in AMQP: {error}", None),
-        )
+    except Exception as error:
+        return _response_message(properties[REPLY_TO], correlation, _error_response(error))
 
 
 def _response_message(reply_to: Any, correlation: Any, response: Response) -> bytes:

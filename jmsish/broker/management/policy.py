@@ -24,6 +24,7 @@ from jmsish.broker.management.request import (
     NOT_FOUND,
     EntityType,
     ManagementError,
+    bad_request_on,
     parse_json_string,
 )
 from jmsish.broker.security.admission import Denials, VhostDenials
@@ -161,7 +162,7 @@ class GroupEntity(EntityType[PolicyOwner]):
 
     def delete(self, broker: PolicyOwner, name: str) -> None:
         vhost, group = self._split_name(broker, name)
-        with _lookup_errors_as(NOT_FOUND):
+        with _lookup_errors_as(NOT_FOUND), bad_request_on(ValueError):
             broker.admission.delete_group(vhost, group)
 
     def entities(self, broker: PolicyOwner) -> Iterable[tuple[PolicyOwner, str, str]]:
@@ -194,6 +195,8 @@ class GroupEntity(EntityType[PolicyOwner]):
 def _lookup_errors_as(status: int) -> Iterator[None]:
     try:
         yield
+    except (KeyError, IndexError):
+        raise  # a bug: the policy reports a missing name with LookupError itself
     except LookupError as error:
         raise ManagementError(status, str(error.args[0])) from None
 

@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
-from jmsish.broker.management.request import INTERNAL_ERROR, OK, Response
+from jmsish.broker.management.request import OK, Response
 from jmsish.codec.encoder import Encoded, encode, encode_list
 
 if TYPE_CHECKING:
@@ -52,9 +52,6 @@ class Query:
             if not self._write(budget // ROW_COST + 1):
                 rows = Encoded(encode_list(self._rows))
                 self.done.set_result(Response(OK, "OK", {"attributeNames": list(self._columns), "results": rows}))
-        except (TypeError, ValueError) as error:
-            # A binding created in-process can have any Python value as an argument.
-            self.done.set_result(Response(INTERNAL_ERROR, f"the response cannot be encoded in AMQP: {error}", None))
         except Exception as error:
             self.done.set_exception(error)
         return (len(self._rows) - before) * ROW_COST + 1

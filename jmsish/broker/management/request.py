@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from math import isfinite
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
@@ -30,6 +31,18 @@ class ManagementError(Exception):
     def __init__(self, status: int, description: str) -> None:
         super().__init__(description)
         self.status = status
+
+
+@contextmanager
+def bad_request_on(*errors: type[Exception], prefix: str = "") -> Iterator[None]:
+    """Report these errors as status 400. Keep the block to the calls that reject a request's arguments with them.
+
+    Anywhere else, a ``ValueError`` or ``TypeError`` is a bug in the broker, which is logged and gets status 500.
+    """
+    try:
+        yield
+    except errors as error:
+        raise ManagementError(BAD_REQUEST, f"{prefix}{error}") from None
 
 
 class EntityType(Generic[NodeT]):
@@ -241,6 +254,8 @@ def parse_json_string(value: Any, label: str) -> Any:
     if not isinstance(value, str):
         return value
     try:
-        return json.loads(value)
+        parsed = json.loads(value)
+        json.dumps(parsed, ensure_ascii=False).encode()  # an escape can spell a surrogate, which AMQP cannot encode
+        return parsed
     except (ValueError, RecursionError) as error:
         raise ManagementError(BAD_REQUEST, f"{label} cannot be read as JSON: {error}") from None
