@@ -86,6 +86,8 @@ class ClientConnection:
         """Monotonic time in seconds, which the driver sets before each step."""
         self.clock_offset = 0.0
         """The seconds by which a test's virtual clock has moved `now` ahead of real time. Heartbeats ignore them."""
+        self.call_deadline: float | None = None
+        """When the application call whose step is running must end, in real time. It limits all that call's waits."""
 
         self.peer = peer
         """The broker's address, for error messages."""
@@ -231,12 +233,16 @@ class ClientConnection:
 
     def _real_time_deadline(self, timeout: float | None) -> float | None:
         """Return a deadline that ignores a virtual clock, because advancing one does not make the broker faster."""
-        if timeout is None or self.options.clock is None:
-            return self._deadline(timeout)
-        return RealTimeDeadline(self.now - self.clock_offset + timeout)
+        deadline = self._deadline(timeout)
+        if deadline is None or self.options.clock is None:
+            return deadline
+        return RealTimeDeadline(deadline - self.clock_offset)
 
     def _deadline(self, timeout: float | None) -> float | None:
-        return None if timeout is None else self.now + timeout
+        if self.call_deadline is None:
+            return None if timeout is None else self.now + timeout
+        limit = self.call_deadline + self.clock_offset
+        return limit if timeout is None else min(self.now + timeout, limit)
 
     # Engine events
 

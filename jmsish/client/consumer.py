@@ -110,6 +110,8 @@ class ClientConsumer:
         self._reattach_policy = ReattachPolicy(connection)
 
         self.buffer: deque[Delivery] = deque()
+        self.held: deque[Delivery] | None = None
+        """If set, deliveries go here and stay unsettled until their holder passes them on; see `held`."""
         self.reader = Reader()
         self.prefetch = prefetch
         self.drain = LinkDrain(connection)

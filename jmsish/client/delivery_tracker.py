@@ -169,7 +169,10 @@ class DeliveryTracker:
         trace = session.connection.trace
         if trace is not None and not consumer.browsing:
             trace.log_delivery("handed_over", delivery, consumer.destination, consumer)
-        if delivery.remote_settled:
+        if consumer.held is not None:
+            consumer.unsettled += 1
+            consumer.held.append(delivery)
+        elif delivery.remote_settled:
             pass
         elif consumer.browsing or mode is _NONE:
             self.send_outcome(delivery, ACCEPTED)
@@ -214,6 +217,13 @@ class DeliveryTracker:
         else:
             assert controller.accepted is not None
             self._defer(delivery, controller.accepted)
+        self.record_received(consumer, delivery)
+
+    def record_received(self, consumer: ClientConsumer, delivery: Delivery) -> None:
+        """Count a delivery as part of the open transaction."""
+        session = self.session
+        controller = session.controller
+        assert controller is not None
         controller.received += 1
         controller.last_received = delivery.payload
         if session.connection.trace is not None:

@@ -5,6 +5,7 @@ An exception's `description` is always the peer's own text. The host and other c
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TypeVar
 
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
@@ -100,10 +101,46 @@ def message_too_large(size: int, limit: int) -> SendRejectedError:
     )
 
 
+def is_unroutable(error: BaseException) -> bool:
+    """Return whether a send, or the transaction that contained it, failed because nothing is bound to its address."""
+    return any(_refusal(cause) == "released" for cause in _causes(error))
+
+
+def is_target_full(error: BaseException) -> bool:
+    """Return whether a send, or the transaction that contained it, failed because its destination is full.
+
+    Most brokers name the condition. RabbitMQ rejects without a reason if its queue is full or briefly unavailable.
+    """
+    causes = list(_causes(error))
+    if any(isinstance(cause, ConnectionLostError) for cause in causes):
+        return False  # An idle timeout has the same condition.
+    return any(
+        cause.condition == "amqp:resource-limit-exceeded" or (_refusal(cause) == "rejected" and cause.condition is None)
+        for cause in causes
+    )
+
+
+def _refusal(error: JMSError) -> str | None:
+    """Return the name of the outcome with which the broker refused a send, or None for any other error."""
+    return error.__dict__.get("_outcome")
+
+
+def _causes(error: BaseException | None) -> Iterator[JMSError]:
+    while isinstance(error, JMSError):
+        yield error
+        error = error.__cause__
+
+
 def error_for_outcome(outcome: object) -> JMSError | None:
     """Return the error for the outcome of a send, or None if the broker accepted the message."""
     if isinstance(outcome, Accepted):
         return None
+    error = _refusal_error(outcome)
+    error.__dict__["_outcome"] = type(outcome).__name__.lower()
+    return error
+
+
+def _refusal_error(outcome: object) -> JMSError:
     if isinstance(outcome, Rejected):
         if outcome.error is not None and outcome.error.condition == "amqp:not-found":
             return error_from_peer("the broker has no such destination", outcome.error, "delivery")

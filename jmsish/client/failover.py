@@ -102,7 +102,9 @@ class FailoverPolicy:
         self._causes[url] = error
         # Skip only a broker that itself rejected the credentials. An error without a scope was raised in this process,
         # for example by a token callback, and is worth retrying.
-        if isinstance(error, JMSSecurityError) and error.scope is not None:
+        # A password function that has worked may return a valid password again once a rotation has finished.
+        may_rotate = self.has_connected and callable(self.current.password)
+        if isinstance(error, JMSSecurityError) and error.scope is not None and not may_rotate:
             self._refused[url] = error
         if isinstance(error, InvalidClientIDError) and not self.has_connected:
             self._give_up(error)

@@ -55,6 +55,7 @@ class Profile:
     """How one broker product differs from AMQP 1.0 and the AMQP JMS mapping.
 
     A profile lists only known differences. The client attempts any other feature and reports the broker's response.
+    Fields marked as informational describe the broker, and do not affect the client.
     """
 
     name: str
@@ -75,15 +76,15 @@ class Profile:
     If there are any, all other destination names are percent-encoded.
     """
     outcomes: tuple[str, ...] = ("accepted", "rejected", "released", "modified")
-    """The outcomes that a consumer may send."""
+    """Informational: the outcomes that a consumer may send."""
     outcomes_in_transaction: tuple[str, ...] = ("accepted", "rejected", "released", "modified")
-    """The outcomes that are safe in a transaction. The broker ignores the others or loses the message."""
+    """Informational: the outcomes that are safe in a transaction. The others are ignored or lose the message."""
     asks_durability: bool = False
     """Whether links must request a durable terminus, because an auto-created queue is otherwise lost on restart."""
     rejected: str = "dead letter"
-    """What happens to a rejected message: ``"dead letter"``, ``"requeued"``, ``"dropped"`` or ``"unknown"``."""
+    """Informational: a rejected message's fate, ``"dead letter"``, ``"requeued"``, ``"dropped"`` or ``"unknown"``."""
     redeliveries: str = "no limit"
-    """The broker's default delivery limit, for display."""
+    """Informational: the broker's default delivery limit."""
     delay_annotation: str | None = None
     """The message annotation that delays delivery, if it differs from that of the JMS mapping."""
     is_delay_per_link: bool = False
@@ -91,14 +92,14 @@ class Profile:
     idle_detach: float | None = None
     """The number of seconds after which the broker detaches an idle link. The client then reattaches it."""
     coordinator_credit: int = 1000
-    """The credit that the transaction coordinator grants. With 1, a commit needs an extra round trip."""
+    """Informational: the credit that the transaction coordinator grants. With 1, a commit needs an extra round trip."""
     answers_drains_late: bool = False
     """The broker responds to a drain even after messages have used up its credit.
 
     The client can mistake that late response for the end of its next drain.
     """
     uses_cbs: bool = False
-    """The broker supports claims-based security (CBS): it accepts one token per address at its ``$cbs`` node."""
+    """Informational: the broker supports claims-based security (CBS), with one token per address."""
     share_names: str | None = None
     """The link name format for shared subscriptions, with ``{name}`` and ``{topic}``. None follows the JMS mapping."""
     fails_commit_after_rejected_send: bool = False

@@ -134,7 +134,10 @@ _ALL = (
         default_prefetch=0,  # Locks expire while messages wait in the buffer, and jmsish cannot renew them.
         accepts_streamed_sends=False,
         lacks={
-            SELECTORS: _NEEDS_JMS_MODE.format("selectors", "use a subscription rule"),
+            SELECTORS: _NEEDS_JMS_MODE.format(
+                "selectors",
+                "use a subscription rule (Azure Event Hubs, whose start position is a selector, is not supported)",
+            ),
             TEMPORARY: _NEEDS_JMS_MODE.format("temporary destinations", "create a reply queue in Azure"),
             BROWSING: _NEEDS_JMS_MODE.format("queue browsers", "peek at messages with the Azure SDK"),
             TOPIC_CONSUMERS: _NEEDS_JMS_MODE.format("consumers on topics", _USE_SUBSCRIPTION),

@@ -34,6 +34,11 @@ _UTF8_TEXT = Symbol("text/plain; charset=utf-8")
 _FIRST_ACQUIRER = 3
 
 
+def is_rabbitmq(profile_name: str) -> bool:
+    """Return whether a profile is for any version of RabbitMQ."""
+    return profile_name in ("rabbitmq", "rabbitmq-3")
+
+
 def offers_rabbitmq_mechanisms(mechanisms: Sequence[str]) -> bool:
     """Guess from the SASL mechanisms whether the peer is RabbitMQ, which names itself only after our open frame.
 

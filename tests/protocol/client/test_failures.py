@@ -7,7 +7,8 @@ import traceback
 
 import pytest
 
-from jmsish.codec.states import AmqpError
+from jmsish.client.errors import copy_error, error_for_outcome, is_target_full, is_unroutable, wrap_error
+from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError, Rejected
 from jmsish.errors import (
     ConnectionLostError,
     InvalidClientIDError,
@@ -68,3 +69,23 @@ def test_a_reconnect_refused_for_its_credentials_is_a_lost_connection():
         rig.core.check()
     assert isinstance(caught.value, ConnectionLostError)
     assert isinstance(caught.value, JMSSecurityError)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "unroutable", "full"),
+    [
+        (RELEASED, True, False),
+        (Rejected(None), False, True),
+        (Rejected(AmqpError("amqp:resource-limit-exceeded", "full")), False, True),
+        (Rejected(AmqpError("amqp:unauthorized-access", "forbidden")), False, False),
+        (MODIFIED_FAILED, False, False),
+    ],
+)
+def test_refused_sends_are_told_apart(outcome, unroutable, full):
+    refusal = error_for_outcome(outcome)
+    for error in (copy_error(refusal), wrap_error(TransactionRolledBackError, "rolled back", refusal, "transaction")):
+        assert (is_unroutable(error), is_target_full(error)) == (unroutable, full)
+
+
+def test_an_idle_timeout_is_not_a_full_target():
+    assert not is_target_full(ConnectionLostError("idle timeout", condition="amqp:resource-limit-exceeded"))
