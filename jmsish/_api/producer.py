@@ -256,7 +256,7 @@ class BaseProducer(ProducerSettings):
         destination: Destination,
         delivery_mode: DeliveryMode | None,
         priority: int | None,
-        time_to_live: Duration | None,
+        time_to_live: Duration | AbsoluteExpiry | None,
         delivery_delay: Duration | None,
         properties: Mapping[str, Any] | None,
         message_id: MessageID | None,
