@@ -129,6 +129,8 @@ class BaseProducer(ProducerSettings):
         self._id_prefix = f"ID:{uuid.uuid4()}:"
         self._template_key: tuple[Any, ...] = ()
         self._template: MessageTemplate | None = None
+        self._pending_outcomes: list[Future[Any]] | None = None
+        """If set, a send that would wait for its outcome appends the outcome's future here instead."""
 
     def _check_settable(self) -> None:
         self._core.check()

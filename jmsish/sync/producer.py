@@ -104,7 +104,12 @@ class MessageProducer(BaseProducer, Closeable):
             if not posted:
                 driver.run(core.send(payload, context))
             if isinstance(context, Future):
-                self._await_outcome(context)
+                if self._pending_outcomes is None:
+                    return self._await_outcome(context)
+                if posted:
+                    with suppress(JMSError):  # the outcome reports a failed write
+                        self._flush_with_deadline(has_callback=True)
+                self._pending_outcomes.append(context)
             elif posted and not self._has_send_timeout:
                 session._schedule_flush()
             elif posted:
