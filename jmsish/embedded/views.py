@@ -83,6 +83,11 @@ class QueueView:
         return self._driver.call(lambda: self._view.acquired)
 
     @property
+    def delayed(self) -> int:
+        """The number of messages that wait for their delivery time or for a redelivery delay to end."""
+        return self._driver.call(lambda: self._view.delayed)
+
+    @property
     def bytes(self) -> int:
         """The total size of the encoded messages in the queue."""
         return self._driver.call(lambda: self._view.octets)

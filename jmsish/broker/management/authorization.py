@@ -1,4 +1,4 @@
-"""Checks address permissions for management requests that reroute messages.
+"""Checks address permissions for management requests that reroute or reveal messages.
 
 Bindings, queue redirects, alternate exchanges and dead-letter addresses move messages without a link, so the checks
 made at attach never see them. Without the checks here, a user could use them to get around the ``sources`` and
@@ -17,6 +17,7 @@ from jmsish.broker.management.request import FORBIDDEN, ManagementError
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.management.interfaces import ManagedConnection
+    from jmsish.broker.queues.queue import Queue
 
 
 def check_targets(connection: ManagedConnection | None, addresses: Iterable[str]) -> None:
@@ -45,6 +46,16 @@ def check_redirect(connection: ManagedConnection | None, *queues: str) -> None:
         if not connection.permissions.sources(queue):
             raise _forbidden(connection, f"to redirect {queue!r}", "receive from it")
     check_targets(connection, queues)
+
+
+def check_browse(connection: ManagedConnection | None, queue: Queue) -> None:
+    """Require the same access as a browser's link, even from an administrator, because the response holds bodies."""
+    if connection is None or connection.temporaries.owns(queue.name):
+        return
+    if queue.owner is not None and queue.owner is not connection:
+        raise ManagementError(FORBIDDEN, f"only the connection that created {queue.name!r} may browse it")
+    if not connection.permissions.sources(queue.name):
+        raise _forbidden(connection, f"to browse {queue.name!r}", "receive from it")
 
 
 def _forbidden(connection: ManagedConnection, action: str, permission: str) -> ManagementError:

@@ -1,18 +1,21 @@
-"""The management entity types for queues, topics, subscriptions, connections and the broker.
+"""The management entity types for queues, topics, subscriptions, connections, consumers and the broker.
 
 An *entity type* implements the management operations for one value of a request's ``type`` property.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.names import check_queue_name
 from jmsish.broker.config.exchanges import check_name
 from jmsish.broker.config.settings import DEFAULT_SETTINGS, SETTING_NAMES, QueueSettings
+from jmsish.broker.links.outgoing import OutgoingLink
 from jmsish.broker.management.request import (
     BAD_REQUEST,
     CONFLICT,
@@ -29,6 +32,7 @@ if TYPE_CHECKING:
     from jmsish.broker.exchanges.exchange import Exchange
     from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
     from jmsish.broker.nodes.subscriptions import Subscription
+    from jmsish.engine.link import Link
 
 
 # Newer attributes go last, so that a QUERY without attributeNames keeps its columns in the same positions.
@@ -58,8 +62,11 @@ class QueueEntity(EntityType["ManagedBroker"]):
 
     name = "queue"
     aliases = ("org.apache.qpid.Queue", "org.apache.qpid.StandardQueue", "org.apache.qpid.PriorityQueue")
-    operations = ("CREATE", "READ", "UPDATE", "DELETE", "PURGE", "REDIRECT")
-    attributes = ("name", "identity", "type", "temporary", "redirected_to", *_FIELDS, *_COUNTERS, "max_bytes", "bytes")
+    operations = ("CREATE", "READ", "UPDATE", "DELETE", "PURGE", "REDIRECT", "BROWSE")
+    attributes = (
+        "name", "identity", "type", "temporary", "redirected_to", *_FIELDS, *_COUNTERS, "max_bytes", "bytes",
+        "delayed", "oldest_age",
+    )  # fmt: skip
     settings = frozenset({*SETTING_NAMES, *_BROKER_J_SETTINGS})
 
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
@@ -87,9 +94,6 @@ class QueueEntity(EntityType["ManagedBroker"]):
         self.find(broker, name)
         broker.delete_queue(name)
 
-    def purge(self, broker: ManagedBroker, name: str) -> int:
-        return self.find(broker, name).purge()
-
     def entities(self, broker: ManagedBroker) -> Iterable[QueueView]:
         return broker.queues()
 
@@ -102,6 +106,8 @@ class QueueEntity(EntityType["ManagedBroker"]):
             **{name: getattr(settings, name) for name in SETTING_NAMES},
             **{name: getattr(entity, name) for name in _COUNTERS},
             "bytes": entity.octets,
+            "delayed": entity.delayed,
+            "oldest_age": entity.oldest_age,
         }
 
     def find(self, broker: ManagedBroker, name: str) -> QueueView:
@@ -270,6 +276,44 @@ class ConnectionEntity(EntityType["ManagedBroker"]):
             if str(connection.number) == name:
                 return connection
         raise ManagementError(NOT_FOUND, f"there is no connection {name!r}")
+
+
+class ConsumerEntity(EntityType["ManagedBroker"]):
+    """The consumers and browsers of queues, identified by number."""
+
+    name = "consumer"
+    attributes = (
+        "name", "identity", "type", "queue", "connection", "container_id", "peer", "user", "browser", "priority",
+        "credit", "unsettled",
+    )  # fmt: skip
+
+    def entities(self, broker: ManagedBroker) -> Iterable[tuple[OutgoingLink, ManagedConnection, int]]:
+        connections: dict[object, ManagedConnection] = {each: each for each in broker.opened_connections()}
+        links = [
+            consumer
+            for queue in broker.nodes.queues.values()
+            for consumer in queue.consumers.values()
+            if isinstance(consumer, OutgoingLink) and consumer.connection in connections
+        ]
+        unsettled: Counter[Link] = Counter()
+        for session in {consumer.link.session for consumer in links}:
+            unsettled.update(map(attrgetter("link"), session.outgoing.values()))
+        return [(consumer, connections[consumer.connection], unsettled[consumer.link]) for consumer in links]
+
+    def describe(self, entity: tuple[OutgoingLink, ManagedConnection, int]) -> dict[str, Any]:
+        consumer, connection, unsettled = entity
+        return {
+            **self.identify(str(consumer.id)),
+            "queue": consumer.queue.name,
+            "connection": str(connection.number),
+            "container_id": connection.container_id,
+            "peer": connection.peer,
+            "user": connection.permissions.user,
+            "browser": consumer.is_browser,
+            "priority": consumer.priority,
+            "credit": consumer.link.credit,
+            "unsettled": unsettled,
+        }
 
 
 def describe_connection(connection: ViewableConnection, permissions: Permissions) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
+from jmsish.broker.common.scheduler import JobScheduler
 from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.links.interfaces import AddressSubject
 from jmsish.broker.management.views import ExchangeView, QueueView, ViewableConnection
@@ -15,6 +16,7 @@ from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
     from jmsish.broker.management.leases import Leases
+    from jmsish.broker.management.node import ManagementNode
     from jmsish.broker.management.query import QueryRunner
 
 
@@ -38,6 +40,8 @@ class ManagedBroker(Protocol):
     name: str
     denials: Denials
     freezes: FreezeManager
+    jobs: JobScheduler
+    management: ManagementNode
     nodes: NodeRegistry
     queries: QueryRunner
 

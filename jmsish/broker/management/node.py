@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.links.authorization import check_management, may_send
 from jmsish.broker.management.operations import process_request
+from jmsish.broker.management.query import QueryRunner
 from jmsish.broker.queues.queue import Arrival, Queue
 
 if TYPE_CHECKING:
@@ -34,6 +35,8 @@ class ManagementNode:
 
     def __init__(self, broker: ManagedBroker) -> None:
         self._broker = broker
+        self.scans = QueryRunner(broker.jobs)
+        """Runs the requests that read messages. They can wait for the disk, so they must not hold up queries."""
 
     def check(self, connection: ManagedConnection, *, receives: bool) -> None:
         """Raise LinkDenied unless the peer may use the node."""

@@ -15,11 +15,12 @@ from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.config import ConfigurationError
-from jmsish.broker.management import bindings, leases
+from jmsish.broker.management import bindings, leases, messages
 from jmsish.broker.management.authorization import check_redirect, check_targets
 from jmsish.broker.management.entities import (
     BrokerEntity,
     ConnectionEntity,
+    ConsumerEntity,
     QueueEntity,
     SubscriptionEntity,
     TopicEntity,
@@ -76,7 +77,7 @@ _log = logging.getLogger("jmsish.broker")
 
 OPERATIONS: Final = (
     "CREATE", "READ", "UPDATE", "DELETE", "QUERY", "PURGE", "REDIRECT", "BIND", "UNBIND", "REBIND", "FREEZE", "THAW",
-    "CANCEL", "RESET",
+    "CANCEL", "RESET", "BROWSE",
 )  # fmt: skip
 DISCOVERY_OPERATIONS: Final = ("GET-TYPES", "GET-ATTRIBUTES", "GET-OPERATIONS", "GET-MGMT-NODES", "GET-ANNOTATIONS")
 NODE_TYPES: Final = ("org.amqp.management", "self")
@@ -91,7 +92,7 @@ class Requester(Protocol):
 
 BROKER_ENTITY_TYPES: Final[tuple[EntityType[Any], ...]] = (
     QueueEntity(), TopicEntity(), ExchangeEntity(), BindingEntity(), SubscriptionEntity(), BrokerEntity(),
-    PolicyEntity(), VhostEntity(), GroupEntity(), ConnectionEntity(),
+    PolicyEntity(), VhostEntity(), GroupEntity(), ConnectionEntity(), ConsumerEntity(),
 )  # fmt: skip
 
 
@@ -308,11 +309,6 @@ def _delete(context: RequestContext) -> ResponseOrFuture:
     return broker.freezes.write(exchange, delete, context.connection, timeout=context.seconds("timeout")).done
 
 
-def _purge(context: RequestContext) -> Response:
-    context.check_arguments()
-    return Response(OK, "OK", {"purged": context.entity_type.purge(context.broker, context.name)})
-
-
 def _redirect(context: RequestContext) -> Response:
     """Handle REDIRECT: pair a queue with the queue ``target``, so that messages sent to either go to the other.
 
@@ -334,7 +330,8 @@ def _statistics(context: RequestContext) -> Response:
 
 _HANDLERS: Final[dict[str, Callable[[RequestContext], ResponseOrFuture]]] = {
     "DELETE": _delete,
-    "PURGE": _purge,
+    "PURGE": messages.purge,
+    "BROWSE": messages.browse,
     "REDIRECT": _redirect,
     "getStatistics": _statistics,
     "BIND": bindings.bind,

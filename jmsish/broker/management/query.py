@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.management.request import OK, Response
 from jmsish.codec.encoder import Encoded, encode, encode_list
@@ -74,22 +74,35 @@ class Query:
         return len(page)
 
 
+class LongRequest(Protocol):
+    """A request that is answered in batches."""
+
+    done: Future[Response]
+
+    def run_batch(self, budget: int) -> int:
+        """Return the budget used. A request that is not done returns 0 to wait, and calls `QueryRunner.resume` later."""
+
+
 class QueryRunner:
-    """A scheduler job that runs queries in order."""
+    """A scheduler job that runs queries, or other long requests, in order."""
 
     __slots__ = ("_pending", "_scheduler")
 
     def __init__(self, scheduler: JobScheduler) -> None:
         self._scheduler = scheduler
-        self._pending: deque[tuple[Query, ManagedConnection | None]] = deque()
+        self._pending: deque[tuple[LongRequest, ManagedConnection | None]] = deque()
 
-    def add(self, query: Query, connection: ManagedConnection | None) -> None:
+    def add(self, query: LongRequest, connection: ManagedConnection | None) -> None:
         """Queue a query, starting it immediately if no other is pending."""
         self._pending.append((query, connection))
         if connection is not None:
             connection.begin_waiting()
         if len(self._pending) == 1:
             self._scheduler.start(self)
+
+    def resume(self) -> None:
+        """Continue after a request has waited."""
+        self._scheduler.add(self)
 
     def run_batch(self, budget: int) -> int:
         if not self._pending:

@@ -102,10 +102,6 @@ class EntityType(Generic[NodeT]):
         """Return the exchange whose freeze would delay deleting the entity, if any."""
         return None
 
-    def purge(self, broker: NodeT, name: str) -> int:
-        """Remove a queue's messages, except those that consumers have acquired, and return how many were removed."""
-        raise NotImplementedError
-
     def statistics(self, broker: NodeT) -> dict[str, Any]:
         """Return statistics under Qpid Broker-J's names."""
         raise NotImplementedError
@@ -222,6 +218,15 @@ class EntityRequest:
         value = self.argument(*names)
         if value is not None and not isinstance(value, str):
             raise ManagementError(BAD_REQUEST, f"{names[0]} must be a string, not {value!r}")
+        return value
+
+    def positive_int(self, name: str) -> int | None:
+        """Return an optional argument that is a whole number, 1 or more."""
+        value = self.argument(name)
+        if isinstance(value, str) and value.isascii() and value.isdigit() and len(value) < 20:
+            value = int(value)
+        if value is not None and (isinstance(value, bool) or not isinstance(value, int) or value < 1):
+            raise ManagementError(BAD_REQUEST, f"{name} must be a whole number, 1 or more, not {value!r}")
         return value
 
     def seconds(self, name: str) -> float | None:

@@ -64,6 +64,14 @@ class QueueView:
         return self._queue.acquired
 
     @property
+    def delayed(self) -> int:
+        return self._queue.delayed
+
+    @property
+    def oldest_age(self) -> float:
+        return self._queue.oldest_age
+
+    @property
     def octets(self) -> int:
         return self._queue.size
 

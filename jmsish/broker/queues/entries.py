@@ -12,6 +12,7 @@ so a late disposition for an earlier delivery cannot affect the current one.
 
 from __future__ import annotations
 
+from array import array
 from bisect import bisect_left, insort
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
@@ -113,13 +114,15 @@ class Entry:
 class Block:
     """A run of consecutive slots in one level."""
 
-    __slots__ = ("flags", "level", "listed", "live", "number", "slots")
+    __slots__ = ("flags", "level", "listed", "live", "number", "slots", "times")
 
     def __init__(self, level: Level, number: int) -> None:
         self.level = level
         self.number = number
         self.slots: list[bytes | Entry | None] = []
         self.flags = bytearray()
+        self.times = array("d")
+        """When each slot was filled, in seconds since the epoch."""
         self.live = 0
         """The number of slots that still hold a message."""
         self.listed = [False] * 4
@@ -194,13 +197,23 @@ class Level:
     def available(self) -> int:
         return self.free + self.barred + self.grouped
 
-    def append(self, item: bytes) -> None:
+    def oldest_time(self) -> float | None:
+        """Return when the oldest message arrived, whether or not it is available, or None if there is none."""
+        for block in self.blocks.values():  # in arrival order; only the last can be empty
+            if block.live:
+                for item, time in zip(block.slots, block.times, strict=False):
+                    if item is not None:
+                        return time
+        return None
+
+    def append(self, item: bytes, now: float) -> None:
         """Append a plain message, available to every consumer."""
         block = self.tail
         slots = block.slots
         if len(slots) == BLOCK_SIZE:
             block = self._next_block()
             slots = block.slots
+        block.times.append(now)
         slots.append(item)
         block.flags.append(FREE)
         block.live += 1
@@ -213,12 +226,13 @@ class Level:
         numbers.add(block.number)
         block.listed[flag] = True
 
-    def append_entry(self, payload: bytes, history: History) -> Entry:
+    def append_entry(self, payload: bytes, history: History, now: float) -> Entry:
         """Append a message that has a :class:`History`. It is unavailable until the caller calls :meth:`open`."""
         block = self.tail
         if len(block.slots) == BLOCK_SIZE:
             block = self._next_block()
         entry = Entry(payload, history, block, len(block.slots))
+        block.times.append(now)
         block.slots.append(entry)
         block.flags.append(CLOSED)
         block.live += 1

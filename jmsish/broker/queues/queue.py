@@ -12,7 +12,7 @@ that must not receive it, for example after the outcome undeliverable-here.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
@@ -209,7 +209,7 @@ class Queue:
                 break
         else:
             level = self._level(priority)
-        level.append(payload)
+        level.append(payload, self.host.now())
         self.depth += 1
         self.size += len(payload)
         self.enqueued += 1
@@ -327,7 +327,7 @@ class Queue:
         return level
 
     def _insert(self, payload: bytes, priority: int, history: History) -> None:
-        entry = self._level(priority).append_entry(payload, history)
+        entry = self._level(priority).append_entry(payload, history, self.host.now())
         entry.state = RETURNED
         if history.expires:
             self._ensure_schedule().note_expiry(history.expires, entry.position)
@@ -553,6 +553,13 @@ class Queue:
             self._unblock_producers()
         return removed
 
+    def purge_delayed(self, numbers: Container[int] | None = None) -> int:
+        """Remove all delayed messages, or those with these `DelayedMessage` numbers. Return how many were removed."""
+        removed = 0 if self.schedule is None else self.schedule.drop(numbers)
+        if self.blocked_producers and not self.is_full:
+            self._unblock_producers()
+        return removed
+
     def clear(self) -> None:
         """Free the messages of a deleted queue."""
         levels, self.levels = self.levels, []
@@ -574,6 +581,17 @@ class Queue:
                     yield (item.payload, item.history) if isinstance(item, Entry) else (item, None)
 
     # --- time
+
+    @property
+    def delayed(self) -> int:
+        """The number of messages that wait for their delivery time or for a redelivery delay to end."""
+        return 0 if self.schedule is None else len(self.schedule.delayed)
+
+    @property
+    def oldest_age(self) -> float:
+        """Seconds since the oldest message was enqueued or, if it was sent with a delay, became due. 0 without one."""
+        times = [time for level in self.levels if (time := level.oldest_time()) is not None]
+        return max(self.host.now() - min(times), 0.0) if times else 0.0
 
     def on_timer(self, now: float) -> None:
         """Release delayed messages that are due and remove expired ones."""

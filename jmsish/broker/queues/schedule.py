@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import TYPE_CHECKING
 
 from jmsish.broker.common.scheduler import DEAD_LETTER_COST
-from jmsish.broker.queues.entries import ACQUIRED, RETURNED, Block, Entry, History, Position
+from jmsish.broker.queues.entries import ACQUIRED, RETURNED, Arrival, Block, Entry, History, Position
 from jmsish.broker.queues.pause import DispatchPause
 
 if TYPE_CHECKING:
-    from jmsish.broker.queues.entries import Arrival
     from jmsish.broker.queues.queue import Queue
 
 NEVER = float("inf")
@@ -19,15 +19,19 @@ _MIN_COMPACT_SIZE = 64
 _SEQUENCE = count()
 """Tie-breaker that keeps messages due at the same time in arrival order."""
 
+DelayedMessage = tuple[float, int, Entry | Arrival]
+"""When a message is due, a unique number, and the message: an entry if it waits for a redelivery."""
+
 
 class DeliverySchedule:
     """The deadlines of one queue. Only the earliest is registered with the broker's timers."""
 
-    __slots__ = ("_delayed", "_expiries", "_next_due", "expiring", "queue")
+    __slots__ = ("_expiries", "_next_due", "delayed", "expiring", "queue")
 
     def __init__(self, queue: Queue) -> None:
         self.queue = queue
-        self._delayed: list[tuple[float, int, Entry | Arrival]] = []
+        self.delayed: list[DelayedMessage] = []
+        """A heap, which only this class changes."""
         self._expiries: list[tuple[float, int, int, int]] = []
         self._next_due = NEVER
         self.expiring = 0
@@ -35,18 +39,18 @@ class DeliverySchedule:
 
     def __len__(self) -> int:
         """Return the number of deadlines, including those of messages that have already left the queue."""
-        return len(self._delayed) + len(self._expiries)
+        return len(self.delayed) + len(self._expiries)
 
     def delay(self, due: float, item: Entry | Arrival, history: History | None) -> None:
         """Hide a message until ``due``."""
         if history is not None and history.expires:
             due = min(due, history.expires)  # if it expires during the delay, remove it at that time
-        heappush(self._delayed, (due, next(_SEQUENCE), item))
+        heappush(self.delayed, (due, next(_SEQUENCE), item))
         self._set_timer(due)
 
     def arrivals(self) -> list[Arrival]:
         """Return the messages whose first delivery is delayed. They get a queue position only when they are due."""
-        return [item for _, _, item in self._delayed if not isinstance(item, Entry)]
+        return [item for _, _, item in self.delayed if not isinstance(item, Entry)]
 
     def note_expiry(self, due: float, position: Position) -> None:
         """Schedule the expiry of the message at a position."""
@@ -71,7 +75,7 @@ class DeliverySchedule:
 
         The cost is 1, or more for an expired message that has to be forwarded to an expiry address.
         """
-        queue, delayed, expiries = self.queue, self._delayed, self._expiries
+        queue, delayed, expiries = self.queue, self.delayed, self._expiries
         if delayed and delayed[0][0] <= now:
             item = heappop(delayed)[2]
             if not isinstance(item, Entry):
@@ -91,23 +95,33 @@ class DeliverySchedule:
 
     def schedule_next(self) -> None:
         """Set the timer for the next event."""
-        for heap in (self._delayed, self._expiries):
+        for heap in (self.delayed, self._expiries):
             if heap:
                 self._set_timer(heap[0][0])
 
     def drop_first(self) -> bool:
         """Drop the delayed message that is due first. Return False if there is none."""
-        queue, delayed = self.queue, self._delayed
-        while delayed:
-            item = heappop(delayed)[2]
-            if not isinstance(item, Entry):
-                queue.drop_delayed(item)
-                return True
-            if item.state == RETURNED:
-                self._reacquire(item)
-                queue.archive(item)
+        while self.delayed:
+            if self._drop(heappop(self.delayed)[2]):
                 return True
         return False
+
+    def drop(self, numbers: Container[int] | None) -> int:
+        """Drop the delayed messages with these numbers, or all of them. Return how many were dropped."""
+        delayed = self.delayed
+        self.delayed = [] if numbers is None else [message for message in delayed if message[1] not in numbers]
+        heapify(self.delayed)
+        return sum(self._drop(item) for _, number, item in delayed if numbers is None or number in numbers)
+
+    def _drop(self, item: Entry | Arrival) -> bool:
+        if not isinstance(item, Entry):
+            self.queue.drop_delayed(item)
+            return True
+        if item.state != RETURNED:
+            return False
+        self._reacquire(item)
+        self.queue.archive(item)
+        return True
 
     def _redeliver(self, entry: Entry) -> None:
         self._reacquire(entry)

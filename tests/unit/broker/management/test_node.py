@@ -161,7 +161,7 @@ def test_query_returns_table(world: World) -> None:
 def test_introspection_operations(world: World) -> None:
     assert set(manage(world, "GET-TYPES", NODE)[2]) == {
         "queue", "topic", "exchange", "binding", "subscription", "broker", "policy", "vhost", "group",
-        "connection",
+        "connection", "consumer",
     }  # fmt: skip
     assert manage(world, "GET-OPERATIONS", NODE, entityType=TOPIC)[2] == {"topic": ["CREATE", "READ", "DELETE"]}
     assert "depth" in manage(world, "GET-ATTRIBUTES", NODE)[2]["queue"]
@@ -360,7 +360,7 @@ def test_query_page_describes_only_its_entities(world: World, monkeypatch: pytes
     assert manage(world, "QUERY", QUEUE, offset=ULong(2**64 - 1), count=ULong(2**64 - 1))[2]["results"] == []
 
 
-METHODS = {"CREATE": "create", "UPDATE": "update", "DELETE": "delete", "PURGE": "purge",
+METHODS = {"CREATE": "create", "UPDATE": "update", "DELETE": "delete",
            "getStatistics": "statistics"}  # fmt: skip
 
 

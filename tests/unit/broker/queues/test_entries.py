@@ -11,7 +11,7 @@ from jmsish.broker.queues.entries import BARRED, BLOCK_SIZE, FREE, RETURNED, Blo
 def _level(count: int) -> Level:
     level = Level(4)
     for number in range(count):
-        level.append(b"%d" % number)
+        level.append(b"%d" % number, 0.0)
     return level
 
 
@@ -39,7 +39,7 @@ def test_requeue_restores_position() -> None:
 def test_empty_blocks_are_freed() -> None:
     level = _level(0)
     for _ in range(20 * BLOCK_SIZE):
-        level.append(b"x")
+        level.append(b"x", 0.0)
         entry = level.take()
         level.remove(entry.block, entry.index)
         assert len(level.blocks) <= 2
@@ -99,7 +99,7 @@ def test_level_matches_model(script: list[tuple[str, int]]) -> None:
     for verb, amount in script:
         if verb == "append":
             for _ in range(amount):
-                level.append(b"%d" % names)
+                level.append(b"%d" % names, 0.0)
                 block = level.tail
                 available[block.number, len(block.slots) - 1] = b"%d" % names
                 names += 1
