@@ -65,6 +65,18 @@ class Changes:
         self.has_sends |= later.has_sends
 
 
+@dataclass(slots=True)
+class StoreStatistics:
+    """Figures that the store's thread keeps current, so that the broker can report them without I/O."""
+
+    size: int = 0
+    """Bytes of the database and its log."""
+    syncs: int = 0
+    sync_seconds: float = 0.0
+    """The total duration of the writes counted in ``syncs``."""
+    write_failures: int = 0
+
+
 class StoredState(NamedTuple):
     """The contents of a store at start-up, without message bodies."""
 

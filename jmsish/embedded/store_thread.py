@@ -53,7 +53,9 @@ class StoreDriver(BrokerDriver):
 
     def __init__(self, broker: Broker, store: SqliteStore) -> None:
         super().__init__(broker, name=broker.name, clock=broker.now)
-        assert broker.journal is not None
+        assert broker.journal is not None and broker.store_statistics is not None
+        self._statistics = broker.store_statistics
+        self._statistics.size = store.size
         self._journal = broker.journal
         self._store = store
         self._wakeups: SimpleQueue[None] = SimpleQueue()  # cheaper per send than an Event
@@ -166,8 +168,13 @@ class StoreDriver(BrokerDriver):
         failure = bodies = None
         try:
             if batch.changes:
+                start = monotonic()
                 self._store.write(batch.changes)
+                self._statistics.syncs += 1
+                self._statistics.sync_seconds += monotonic() - start
+                self._statistics.size = self._store.size
         except Exception as error:
+            self._statistics.write_failures += 1
             failure = str(error) if isinstance(error, StoreError) else f"cannot write to the broker's store: {error!r}"
             self._log_failure(failure)
         else:

@@ -143,6 +143,15 @@ class SqliteStore:
                 self.lock.release()
                 raise
 
+    @property
+    def size(self) -> int:
+        """Bytes of the database and its log."""
+        total = 0
+        for name in (FILE_NAME, LOG_NAME):
+            with suppress(OSError):
+                total += (self.directory / name).stat().st_size
+        return total
+
     def load(self) -> StoredState:
         """Return the definitions and a lazy iterator over the message records. No bodies are read."""
         with translate_errors("read", self.directory):

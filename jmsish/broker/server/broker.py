@@ -46,7 +46,7 @@ from jmsish.broker.security.login import LoginConnection
 from jmsish.broker.security.throttle import LoginThrottle
 from jmsish.broker.server.base_connection import product_properties
 from jmsish.broker.server.connection import CAPABILITIES, DISPOSITION_BATCH, ServerConnection
-from jmsish.broker.store_records import MAX_STORED_MESSAGE, StoredState
+from jmsish.broker.store_records import MAX_STORED_MESSAGE, StoredState, StoreStatistics
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.states import AmqpError
 from jmsish.engine.selection import load_backend
@@ -128,6 +128,7 @@ class Broker:
         self._catalog = None if stored is None else Catalog(self.config, self.memory, stored.definitions)
         self.journal = None if self._catalog is None else self._catalog.journal
         self.store = None if self._catalog is None else OperationWriter(self._catalog)
+        self.store_statistics = None if stored is None else StoreStatistics()
         self.nodes = self._create_nodes()
         self.freezes = self.nodes.freezes
         self._redirects = Redirects(self.nodes.queues)
@@ -379,13 +380,20 @@ class Broker:
         limit = self.memory.limit if self.store is None else min(self.memory.limit, MAX_STORED_MESSAGE)
         return 0 if limit == maxsize else limit
 
+    def memory_used(self) -> int:
+        """Return the bytes that are charged to the memory budget."""
+        return self._queued_size() + self.memory.held + (0 if self.store is None else self.store.memory_size)
+
+    def _queued_size(self) -> int:
+        return sum(queue.memory_size for queue in self.nodes.queues.values()) - self.nodes.subscriptions.shared_size()
+
     def check_memory(self, size: int, *, stored: bool) -> None:
         """Measure the memory in use, and raise ``Rejection`` if a message of ``size`` bytes does not fit.
 
         ``stored`` means that the message will be written to disk, so its body need not stay in memory.
         """
         memory = self.memory
-        queued = sum(queue.memory_size for queue in self.nodes.queues.values()) - self.nodes.subscriptions.shared_size()
+        queued = self._queued_size()
         store_overhead = 0 if self.store is None else self.store.memory_size
         fits = memory.admit(size, queued, store_overhead, stored=stored)
         if self.journal is not None:
