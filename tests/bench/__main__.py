@@ -1,4 +1,7 @@
-"""Run one benchmark or, without arguments, all of them. `tests.bench.store` and `tests.bench.worker` run separately."""
+"""Run one benchmark or, without arguments, all but `forwarding`, which has its own dependencies.
+
+`tests.bench.store` and `tests.bench.worker` run separately.
+"""
 
 import argparse
 import sys
@@ -8,6 +11,7 @@ from tests.bench import (
     depth,
     engine,
     exchanges,
+    forwarding,
     load,
     proton_engine,
     rates,
@@ -20,6 +24,7 @@ from tests.bench import (
 
 BENCHMARKS = {
     "rates": rates,
+    "forwarding": forwarding,
     "broker": broker,
     "engine": engine,
     "proton": proton_engine,
@@ -41,7 +46,7 @@ def main(arguments):
         command = commands.add_parser(name, help=module.__doc__.splitlines()[0], description=module.__doc__)
         command.formatter_class = argparse.ArgumentDefaultsHelpFormatter
         module.add_arguments(command)
-    for command_line in [arguments] if arguments else [[name] for name in BENCHMARKS]:
+    for command_line in [arguments] if arguments else [[name] for name in BENCHMARKS if name != "forwarding"]:
         options = parser.parse_args(command_line)
         print(f"\n## {options.name}\n")
         BENCHMARKS[options.name].run(options)

@@ -51,17 +51,17 @@ class Process(subprocess.Popen):
         try:
             print(line, file=self.stdin, flush=True)
         except BrokenPipeError:
-            raise ProcessError(self._last_error()) from None
+            raise ProcessError(self.last_error()) from None
 
     def read_line(self):
         ready, _, _ = select.select([self.stdout], [], [], RESPONSE_TIMEOUT)
         line = self.stdout.readline() if ready else ""
         if not line:
             self.kill()
-            raise ProcessError(self._last_error() if ready else f"timed out; {self._last_error()}")
+            raise ProcessError(self.last_error() if ready else f"timed out; {self._last_error()}")
         return line.rstrip("\n")
 
-    def _last_error(self):
+    def last_error(self):
         self._error_file.seek(0)
         return self._error_file.read().strip().rpartition("\n")[2] or "no error output"
 

@@ -38,13 +38,13 @@ class Workload:
 
 
 WORKLOADS = {
-    "async_send": Workload("asynchronous send", "async_send", produces=1, targets={"qpid-jms": 3, "proton": 5}),
-    "completion_send": Workload("send with completion", "completion_send", produces=1, targets={"qpid-jms": 2}),
-    "receive": Workload("streaming receive", "receive", consumes=1, targets={"qpid-jms": 2, "proton": 8}),
-    "sync_send": Workload("synchronous send", "sync_send", produces=1, targets={"qpid-jms": 1.2, "proton": 3}),
-    "transacted_single": Workload("1 in + 1 out + commit", "transacted_single", 1, 1, targets={"qpid-jms": 1.2}),
-    "transacted": Workload("10 in + 10 out + commit", "transacted", BATCH, BATCH, targets={"qpid-jms": 2, "proton": 6}),
-    "request_reply": Workload("request and reply", "request_reply", targets={"qpid-jms": 1.2}),
+    "async_send": Workload("asynchronous send", "async_send", produces=1, targets={"proton": 5}),
+    "completion_send": Workload("send with completion", "completion_send", produces=1),
+    "receive": Workload("streaming receive", "receive", consumes=1, targets={"proton": 8}),
+    "sync_send": Workload("synchronous send", "sync_send", produces=1, targets={"proton": 3}),
+    "transacted_single": Workload("1 in + 1 out + commit", "transacted_single", 1, 1),
+    "transacted": Workload("10 in + 10 out + commit", "transacted", BATCH, BATCH, targets={"proton": 6}),
+    "request_reply": Workload("request and reply", "request_reply"),
     "send_10k": Workload("synchronous send, 10 kB", "sync_send", produces=1, size=10_000),
     "receive_10k": Workload("streaming receive, 10 kB", "receive", consumes=1, size=10_000),
     "send_1m": Workload("synchronous send, 1 MB", "sync_send", produces=1, size=1_000_000),
