@@ -80,7 +80,7 @@ class LongRequest(Protocol):
     done: Future[Response]
 
     def run_batch(self, budget: int) -> int:
-        """Return the budget used. A request that is not done returns 0 to wait, and calls `QueryRunner.resume` later."""
+        """Return the budget used. To wait, return 0 and call `QueryRunner.resume` later."""
 
 
 class QueryRunner:
