@@ -1,6 +1,5 @@
 """Sphinx configuration. Build the manual with `tox -e docs`."""
 
-import builtins
 import io
 import os
 import re
@@ -10,9 +9,10 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from docutils.nodes import field
-from sphinx.addnodes import desc, pending_xref
+from sphinx.addnodes import desc
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from jmsish.cli.main import COMMANDS, build_parser  # noqa: E402
 
@@ -20,12 +20,12 @@ project = "jmsish"
 author = "The jmsish developers"
 copyright = "the jmsish developers"
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "type_links"]
 myst_heading_anchors = 3
 exclude_patterns = ["_build"]
 default_role = "py:obj"
 
-# Members that only the library uses, and original names that the compatibility page lists as aliases.
+# Members that only the library uses, and original names that the upgrade page lists as aliases.
 HIDDEN_MEMBERS = """
     blocks_change blocks_send capability delete_temporary disown kind_byte readable type_code writable
     door grant holds joins knows leave octets prefetched waits
@@ -71,13 +71,6 @@ def insert_command_help(app, page, source):
         source[0] += "".join(subcommand_sections())
 
 
-def unlink_builtins(app, doctree):
-    """Keep Sphinx from linking a type such as bytes to an attribute of the same name."""
-    for node in list(doctree.findall(pending_xref)):
-        if node.get("refdomain") == "py" and hasattr(builtins, node["reftarget"]):
-            node.replace_self(node.children)
-
-
 def remove_class_return_types(app, doctree):
     """Remove the return type that Sphinx copies from __new__ into a class's description."""
     for node in list(doctree.findall(field)):
@@ -105,5 +98,4 @@ def setup(app):
     app.connect("autodoc-process-docstring", protect_colon, priority=400)  # before Napoleon
     app.connect("autodoc-skip-member", skip_hidden_member)
     app.connect("doctree-read", remove_class_return_types)
-    app.connect("doctree-read", unlink_builtins)
     app.connect("source-read", insert_command_help)
