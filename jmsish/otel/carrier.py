@@ -1,10 +1,10 @@
-"""Writes and reads the W3C trace context of a message.
+"""Writes and reads the trace context and baggage of a message, with OpenTelemetry's configured propagators.
 
-By default, the context goes into the annotations ``x-opt-traceparent`` and ``x-opt-tracestate``, which peers may ignore
-(AMQP 3.2.10). Java and Azure instrumentation reads only application properties, so it can go there instead.
+By default, each field goes into an annotation such as ``x-opt-traceparent``, which peers may ignore (AMQP 3.2.10). Java
+and Azure instrumentation reads only application properties, so the fields can go there instead.
 
-Reading follows the W3C draft "Trace Context: AMQP protocol": annotations come before properties, and values may be text
-or binary. The ``x-opt-`` prefix of the names is optional.
+Reading follows the W3C draft "Trace Context: AMQP protocol": annotations come before properties, and ``traceparent``
+may be text or binary. The ``x-opt-`` prefix of the names is optional.
 """
 
 from __future__ import annotations
@@ -12,49 +12,66 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from opentelemetry import propagate
 from opentelemetry.context import Context
-from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+from opentelemetry.propagators.textmap import Getter
 
 from jmsish.codec.message import split_header, with_annotations
 from jmsish.message import Message
 
 PREFIX = "x-opt-"
-FIELDS = ("traceparent", "tracestate")
+_DASH = "__dash__"
+"""How OpenTelemetry's Java instrumentation writes a hyphen, which a JMS property name cannot contain."""
 
-_w3c = TraceContextTextMapPropagator()
+
+def _inject() -> dict[str, str]:
+    fields: dict[str, str] = {}
+    propagate.inject(fields)
+    return fields
 
 
 def current() -> dict[str, str]:
-    """Return the fields of the current trace context, if there is one."""
-    fields: dict[str, str] = {}
-    _w3c.inject(fields)
-    return fields
+    """Return the current context as application properties, without fields whose names would make the send fail."""
+    properties = {name.replace("-", _DASH): text for name, text in _inject().items()}
+    return {name: text for name, text in properties.items() if name.isidentifier()}
 
 
 def annotate(payload: bytes) -> bytes:
     """Add the current trace context to the annotations of an encoded message or message head."""
-    fields = current()
+    fields = {PREFIX + name: text for name, text in _inject().items() if name.isascii()}
     if not fields:
         return payload
     header_end = split_header(payload)[1]
-    return payload[:header_end] + with_annotations(
-        payload, header_end, {PREFIX + name: text for name, text in fields.items()}
-    )
+    return payload[:header_end] + with_annotations(payload, header_end, fields)
 
 
 def extract(message: Message) -> Context:
-    """Return the sender's trace context, or an empty context."""
+    """Return the sender's trace context and baggage, or an empty context."""
     source = message._source
-    sections: list[Mapping[str, Any]] = [] if source is None else [source.prefix.annotations]
+    sections: list[Mapping[Any, Any]] = [] if source is None else [source.prefix.annotations]
+    propagator = propagate.get_global_textmap()
     for section in (*sections, message.properties):
-        fields = {}
-        for name in FIELDS:
-            text = _text(section.get(PREFIX + name, section.get(name)))
-            if text:
-                fields[name] = text
-        if "traceparent" in fields:
-            return _w3c.extract(fields, Context())
+        fields = {
+            str(name).removeprefix(PREFIX).replace(_DASH, "-").lower(): text
+            for name, value in section.items()
+            if (text := _text(value))
+        }
+        if any(name.lower() in fields for name in propagator.fields):
+            return propagator.extract(fields, Context(), _GETTER)
     return Context()
+
+
+class _FieldGetter(Getter[dict[str, str]]):
+    """Ignores the case of names, which propagators expect of HTTP headers."""
+
+    def get(self, carrier: dict[str, str], key: str) -> list[str] | None:
+        return [carrier[key.lower()]] if key.lower() in carrier else None
+
+    def keys(self, carrier: dict[str, str]) -> list[str]:
+        return list(carrier)
+
+
+_GETTER = _FieldGetter()
 
 
 def _text(value: Any) -> str | None:

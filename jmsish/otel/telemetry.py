@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from time import time_ns
 from typing import Any, ClassVar
 
-from opentelemetry import metrics, trace
+from opentelemetry import baggage, context, metrics, trace
 from opentelemetry.context import Context
 from opentelemetry.metrics import CallbackOptions, Histogram, Meter, MeterProvider, Observation
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode, TracerProvider
@@ -106,7 +106,6 @@ class Telemetry:
         if destination is not None:
             if destination.is_temporary:
                 attributes["messaging.destination.temporary"] = True
-                span_name = f"{name} (temporary)"
             else:
                 attributes["messaging.destination.name"] = destination.name
                 span_name = f"{name} {destination.name}"
@@ -126,12 +125,14 @@ class Telemetry:
     def processing(
         self, message: Message, connection: ClientConnection, destination: Destination | None
     ) -> Iterator[Operation]:
-        """Record the block as a processing span that links to the sender's span."""
-        operation = self.begin(PROCESS, PROCESS, connection, destination, links=links_to(message))
-        _add_message_attributes(operation.span, message)
-        with operation.current():
-            yield operation
-        operation.end()
+        """Record the block as a processing span that links to the sender's span, with the sender's baggage."""
+        sent = carrier.extract(message)
+        with _baggage_of(sent):
+            operation = self.begin(PROCESS, PROCESS, connection, destination, links=_links(sent))
+            _add_message_attributes(operation.span, message)
+            with operation.current():
+                yield operation
+            operation.end()
 
     def consumed(self, operation: Operation, message: Message) -> None:
         """Count a message that was handed to the application."""
@@ -247,12 +248,29 @@ def _add_message_attributes(span: Span, message: Message) -> None:
 
 def links_to(message: Message) -> list[Link]:
     """Return a link to the sender's span, if the message has a trace context."""
-    sent = trace.get_current_span(carrier.extract(message)).get_span_context()
-    return [Link(sent)] if sent.is_valid else []
+    return _links(carrier.extract(message))
+
+
+def _links(sent: Context) -> list[Link]:
+    span = trace.get_current_span(sent).get_span_context()
+    return [Link(span)] if span.is_valid else []
+
+
+@contextmanager
+def _baggage_of(sent: Context) -> Iterator[None]:
+    """Add the sender's baggage to the current context in the block."""
+    merged = context.get_current()
+    for name, value in baggage.get_all(sent).items():
+        merged = baggage.set_baggage(name, value, merged)
+    token = context.attach(merged)
+    try:
+        yield
+    finally:
+        context.detach(token)
 
 
 def context_of(message: Message) -> Context:
-    """Return the sender's trace context, for use as the parent of your own spans.
+    """Return the sender's trace context and baggage, for use as the parent of your own spans.
 
     Args:
         message: A received message. If it has no trace context, the result is an empty context.

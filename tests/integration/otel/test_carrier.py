@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from opentelemetry import trace
+from opentelemetry import baggage, context, propagate, trace
+from opentelemetry.propagators.textmap import TextMapPropagator, default_getter, default_setter
 
 import jmsish
 from jmsish import Queue, otel
@@ -84,3 +85,49 @@ def test_invalid_tracing_option() -> None:
         jmsish.connect("vm://nowhere", tracing=True)
     with pytest.raises(ValueError, match="tracing.*keyword"):
         jmsish.connect("vm://nowhere?jms.tracing=yes")
+
+
+async def send_with_baggage(api, recorder, inject):
+    """Send a message in a context with baggage, and return it as received."""
+    telemetry = otel.Telemetry(tracer_provider=recorder.tracers, meter_provider=recorder.meters, inject=inject)
+    session = await (await api.connect(tracing=telemetry)).create_session()
+    token = context.attach(baggage.set_baggage("tenant", "Müller, Inc"))
+    try:
+        await (await session.create_producer(Queue("q"))).send("one")
+    finally:
+        context.detach(token)
+    return await (await session.create_consumer(Queue("q"))).receive(30)
+
+
+@pytest.mark.parametrize("inject", ["annotations", "properties"])
+async def test_baggage_is_current_while_processing(api, recorder, inject):
+    message = await send_with_baggage(api, recorder, inject)
+    assert baggage.get_all(otel.context_of(message)) == {"tenant": "Müller, Inc"}
+    with otel.process(message):
+        assert baggage.get_all() == {"tenant": "Müller, Inc"}
+    assert baggage.get_all() == {}
+
+
+class VendorPropagator(TextMapPropagator):
+    """Like B3 and X-Ray, uses a header with hyphens and capitals."""
+
+    fields = frozenset({"X-Vendor-Tenant"})
+
+    def inject(self, carrier, context=None, setter=default_setter):
+        setter.set(carrier, "X-Vendor-Tenant", baggage.get_baggage("tenant", context))
+        setter.set(carrier, "no identifier, nor ASCII: é", "skipped")
+
+    def extract(self, carrier, context=None, getter=default_getter):
+        return baggage.set_baggage("extracted", getter.get(carrier, "X-Vendor-Tenant")[0], context)
+
+
+@pytest.mark.parametrize(
+    ("inject", "name"), [("annotations", "x-opt-X-Vendor-Tenant"), ("properties", "X__dash__Vendor__dash__Tenant")]
+)
+async def test_configured_propagator_replaces_the_default(api, recorder, monkeypatch, inject, name):
+    monkeypatch.setattr(propagate, "_HTTP_TEXT_FORMAT", VendorPropagator())
+    message = await send_with_baggage(api, recorder, inject)
+    fields = getattr(message, inject)
+    assert fields[name] == "Müller, Inc"
+    assert not any("traceparent" in field for field in fields)
+    assert baggage.get_all(otel.context_of(message)) == {"extracted": "Müller, Inc"}

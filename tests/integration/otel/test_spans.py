@@ -273,7 +273,7 @@ async def test_subscription_and_temporary_attributes(api: Api, recorder: Recorde
     assert recorder.span("receive news").attributes["messaging.destination.subscription.name"] == "readers"
     answers = await session.create_temporary_queue()
     await (await session.create_producer(answers)).send("two")
-    sent = recorder.span("send (temporary)")
+    sent = recorder.span("send")
     assert sent.attributes["messaging.destination.temporary"] is True
     assert sent.attributes["messaging.destination.name"] == answers.name
 
