@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from base64 import b64encode
 from collections.abc import Mapping
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 from jmsish.drivers.transports.websocket import printable
 from jmsish.options import Proxy, read_proxy
@@ -75,12 +75,22 @@ def _proxy_variable(prefix: str) -> str | None:
 
 
 def _is_excluded(host: str, port: int, no_proxy: str) -> bool:
-    """Check a ``NO_PROXY`` value: ``*``, or comma-separated domain suffixes with optional ports."""
-    if no_proxy == "*":
+    """Check a ``NO_PROXY`` value: ``*``, or a list of IP ranges and of domain suffixes with optional ports."""
+    entries = no_proxy.lower().replace(",", " ").split()
+    if "*" in entries or any(_is_in_range(host, entry) for entry in entries):
         return True
-    suffixes = tuple("." + entry.strip().lstrip(".") for entry in no_proxy.lower().split(",") if entry.strip())
+    suffixes = tuple("." + entry.removeprefix("*").strip(".") for entry in entries)
+    host = host.removesuffix(".")
     url_host = f"[{host}]" if ":" in host else host
     return any(f".{name}".lower().endswith(suffixes) for name in (host, url_host, f"{url_host}:{port}"))
+
+
+def _is_in_range(host: str, entry: str) -> bool:
+    """Match an IP address against a CIDR range. As in curl and Go, a host name is not resolved for this."""
+    try:
+        return ip_address(host) in ip_network(entry, strict=False)
+    except ValueError:
+        return False
 
 
 def _is_loopback(host: str) -> bool:

@@ -73,6 +73,31 @@ def test_no_proxy_matches_port() -> None:
         assert proxy_from_environment(host, True, environment, port=1) == Proxy("sec", 8443)
 
 
+@pytest.mark.parametrize(
+    ("no_proxy", "host", "excluded"),
+    [
+        ("10.0.0.0/8", "10.200.3.4", True),
+        ("10.0.0.0/8", "11.0.0.1", False),
+        ("10.0.0.0/8", "10.example", False),
+        ("10.0.0.0/8", "fd00::1", False),
+        ("192.168.1.7/24", "192.168.1.200", True),
+        ("10.0.0.0/33, 10.0.0.0/", "10.0.0.1", False),
+        ("fd00::/8", "fd12::1", True),
+        ("fd00:0::1", "fd00::1", True),
+        ("*.corp.example", "bus.corp.example", True),
+        ("*.corp.example", "BUS.Corp.Example.", True),
+        ("*.corp.example", "notcorp.example", False),
+        ("*.corp.example:443", "bus.corp.example", True),
+        ("other.example, *", "bus.example", True),
+        ("a.example b.example", "b.example", True),
+        ("., *., ,", "bus.example.", False),
+    ],
+)
+def test_no_proxy_ranges_and_wildcards(no_proxy, host, excluded):
+    proxy = proxy_from_environment(host, True, {"https": "http://sec:8443", "no": no_proxy}, port=443)
+    assert (proxy is None) is excluded
+
+
 def test_environment_without_proxies() -> None:
     assert proxy_from_environment("bus.example", True, {}) is None
 
