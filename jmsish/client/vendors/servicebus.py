@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.states import AmqpError, DeliveryState, Modified, Rejected
 from jmsish.destination import Destination
@@ -9,6 +11,19 @@ from jmsish.errors import UnsupportedFeatureError
 from jmsish.types import Symbol
 
 _DEAD_LETTER = "com.microsoft:dead-letter"
+_EVENT_HUBS_PARTITION = re.compile(r".+/ConsumerGroups/[^/]+/Partitions/[^/]+/?", re.IGNORECASE)
+
+
+def check_source(destination: Destination) -> None:
+    """Refuse to consume from Azure Event Hubs, whose host names are those of Service Bus.
+
+    A partition is a log that ignores acknowledgements, so every new link would deliver processed events again.
+    """
+    if _EVENT_HUBS_PARTITION.fullmatch(destination.name):
+        raise UnsupportedFeatureError(
+            f"cannot consume from {destination}: Azure Event Hubs needs checkpoints instead of acknowledgements; "
+            "use the azure-eventhub package"
+        )
 
 
 def convert_outcome(outcome: DeliveryState) -> DeliveryState:

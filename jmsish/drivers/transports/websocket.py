@@ -224,7 +224,9 @@ class ClientWebSocket(WebSocketCodec):
 
     def __init__(self, host: str, path: str) -> None:
         super().__init__(client=True)
-        self._request = self._ws.events.Request(host=host, target=path, subprotocols=[SUBPROTOCOL])
+        # Microsoft's SDKs ask Azure Service Bus for the name in a draft of the WebSocket binding.
+        offered = [SUBPROTOCOL, "AMQPWSB10"] if path.lower().startswith("/$servicebus/") else [SUBPROTOCOL]
+        self._request = self._ws.events.Request(host=host, target=path, subprotocols=offered)
         self._status = 0
         self._text = b""
         self._first = b""
@@ -251,7 +253,7 @@ class ClientWebSocket(WebSocketCodec):
     def _on_handshake(self, event: Any) -> None:
         events = self._ws.events
         if isinstance(event, events.AcceptConnection):
-            if event.subprotocol != SUBPROTOCOL:
+            if event.subprotocol not in self._request.subprotocols:
                 raise WebSocketFailure(
                     f"the server did not agree to the subprotocol {SUBPROTOCOL!r}: is this the path of an AMQP server?"
                 )

@@ -368,14 +368,24 @@ def handshake_error(event: object, *more: object) -> str:
 
 
 def test_client_asks_for_path_and_subprotocol() -> None:
-    client = ClientWebSocket("bus.example", "/$servicebus/websocket")
+    client = ClientWebSocket("bus.example", "/amqp/ws")
     client.start()
     ws = wsproto.WSConnection(wsproto.ConnectionType.SERVER)
     ws.receive_data(client.take())
     [request] = ws.events()
     assert isinstance(request, Request)
-    assert (request.host, request.target) == ("bus.example", "/$servicebus/websocket")
+    assert (request.host, request.target) == ("bus.example", "/amqp/ws")
     assert request.subprotocols == ["amqp"] and request.extensions == []
+
+
+@pytest.mark.parametrize("chosen", ["amqp", "AMQPWSB10"])
+def test_service_bus_may_choose_either_subprotocol(chosen):
+    client, server = ClientWebSocket("bus", "/$servicebus/websocket"), wsproto.WSConnection(wsproto.ConnectionType.SERVER)
+    client.start()
+    server.receive_data(client.take())
+    assert next(server.events()).subprotocols == ["amqp", "AMQPWSB10"]
+    client.receive(server.send(AcceptConnection(subprotocol=chosen)))
+    assert client.established
 
 
 def test_server_must_accept_subprotocol() -> None:
