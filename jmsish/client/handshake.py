@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from jmsish.client.vendors.rabbitmq import VHOST_PREFIX, offers_rabbitmq_mechanisms
+from jmsish.client.vendors.rabbitmq import VHOST_PREFIX, is_rabbitmq, offers_rabbitmq_mechanisms
 from jmsish.codec.conditions import PeerLimitError
 from jmsish.codec.performatives import Open
 from jmsish.destination import Prefixes
@@ -10,8 +10,6 @@ from jmsish.engine.connection import Engine
 from jmsish.errors import ConnectionLostError, InvalidClientIDError
 from jmsish.options import ConnectionOptions
 from jmsish.profiles import PROFILES, Profile, recognise
-
-_RABBITMQ_PROFILES = ("rabbitmq", "rabbitmq-3")
 
 
 def send_open(engine: Engine, options: ConnectionOptions) -> None:
@@ -23,7 +21,7 @@ def send_open(engine: Engine, options: ConnectionOptions) -> None:
     if options.profile is None:
         expect_rabbitmq = offers_rabbitmq_mechanisms(engine.remote_sasl_mechanisms)
     else:
-        expect_rabbitmq = options.profile in _RABBITMQ_PROFILES
+        expect_rabbitmq = is_rabbitmq(options.profile)
     if expect_rabbitmq and options.vhost and not options.vhost.startswith(VHOST_PREFIX):
         engine.hostname = VHOST_PREFIX + options.vhost
     try:
@@ -42,7 +40,7 @@ def virtual_host_error(vhost: str | None, hostname: str | None, profile: Profile
     if not vhost or vhost == "/" or vhost.startswith(VHOST_PREFIX):
         return None
     was_prefixed = hostname == VHOST_PREFIX + vhost
-    if was_prefixed == (profile.name in _RABBITMQ_PROFILES):
+    if was_prefixed == is_rabbitmq(profile.name):
         return None
     remedy = f"profile={profile.name!r}" if was_prefixed else f"vhost={VHOST_PREFIX + vhost!r}"
     text = f"cannot select virtual host {vhost!r} on {profile.title}: connect with {remedy}"

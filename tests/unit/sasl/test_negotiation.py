@@ -425,7 +425,7 @@ MECHANISMS = SASL_HEADER + write("sasl-mechanisms", sasl_server_mechanisms=["PLA
 @pytest.mark.parametrize(
     ("password", "layered", "received", "text"),
     [
-        ("p", False, b"", "the protocol handshake; .*TLS$"),
+        ("p", False, b"", "the protocol handshake; .*TLS, or .* connection limit$"),
         ("p", True, b"", "the protocol handshake$"),
         ("p", False, SASL_HEADER, "the SASL exchange$"),
         ("p", False, MECHANISMS[:20], "the SASL exchange$"),
