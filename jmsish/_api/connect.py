@@ -8,7 +8,8 @@ import uuid
 from collections.abc import Callable
 from time import time
 
-from jmsish._api.credentials import FetchToken, cbs_client, fetch_token, sasl_client, tls_context, token_factory
+from jmsish._api.credentials import FetchToken, cbs_client, sasl_client, tls_context, token_factory
+from jmsish._api.secrets import Secrets, check_kerberos, fetch_token
 from jmsish._version import VERSION
 from jmsish.client.connection import DESIRED_CAPABILITIES, ClientConnection
 from jmsish.client.failover import FailoverPolicy
@@ -45,28 +46,33 @@ def check_brokers(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) 
     for broker in target.targets:
         tls_context(broker, ssl_context)
         transport_layers(broker)
+        check_kerberos(broker)
         load_backend(broker.options.engine)
 
 
 def create_core(
     target: ConnectionTarget,
     client_id: str | None,
-    token: str | None = None,
+    secrets: Secrets | None = None,
     ssl_context: ssl.SSLContext | None = None,
     fetch: FetchToken = fetch_token,
 ) -> ClientConnection:
-    """Create the protocol state of a connection, which has no transport yet. ``fetch`` renews access tokens."""
+    """Create the protocol state of a connection, which has no transport yet. ``fetch`` renews access tokens.
+
+    A failover connection has no ``secrets`` yet: each attempt fetches its own and replaces the engine.
+    """
     if client_id is not None:
         check_client_id(client_id)
     broker = target.alternatives[0]
-    engine = create_engine(broker, token, ssl_context, client_id or "")
+    secrets = secrets or Secrets(broker.password if isinstance(broker.password, str) else None)
+    engine = create_engine(broker, secrets, ssl_context, client_id or "")
     options = broker.options
     clock: Callable[[], float] = options.clock or time
     core = ClientConnection(engine, options, clock, broker.peer)
     core.telemetry = resolve_telemetry(options.tracing)
     if core.telemetry is not None:
         core.telemetry.on_created(core)
-    core.cbs = cbs_client(core, broker, token, fetch)
+    core.cbs = cbs_client(core, broker, secrets, fetch)
     core.user_id = broker.username if options.populate_user_id else None
     core.client_id, core.client_id_preset = client_id, client_id is not None
     if target.failover is not None:
@@ -75,7 +81,7 @@ def create_core(
 
 
 def create_engine(
-    target: ConnectionTarget, token: str | None, ssl_context: ssl.SSLContext | None, container_id: str
+    target: ConnectionTarget, secrets: Secrets, ssl_context: ssl.SSLContext | None, container_id: str
 ) -> Engine:
     """Create the engine for one broker. An empty container ID is replaced by a random one."""
     options = target.options
@@ -96,18 +102,18 @@ def create_engine(
             "platform": f"Python {sys.version.split()[0]}",
             SHARED_WINDOWS: True,
         },
-        sasl=sasl_client(target, token, ssl_context),
+        sasl=sasl_client(target, secrets, ssl_context),
     )
 
 
 def engine_factory(
-    core: ClientConnection, broker: ConnectionTarget, token: str | None, ssl_context: ssl.SSLContext | None
+    core: ClientConnection, broker: ConnectionTarget, secrets: Secrets, ssl_context: ssl.SSLContext | None
 ) -> Callable[[str], Engine]:
     """Return the function that the driver calls to create the engine once ``broker`` is connected."""
 
     def create(container_id: str) -> Engine:
         if core.cbs is not None and broker.options.cbs:
-            core.cbs.create_token = token_factory(broker, token)
-        return create_engine(broker, token, ssl_context, container_id)
+            core.cbs.create_token = token_factory(broker, secrets)
+        return create_engine(broker, secrets, ssl_context, container_id)
 
     return create

@@ -1,14 +1,13 @@
-"""Turns connection options into TLS contexts, SASL settings and access tokens."""
+"""Turns connection options into TLS contexts and SASL settings."""
 
 from __future__ import annotations
 
-import inspect
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any
 
+from jmsish._api.secrets import Secrets
 from jmsish.client.connection import ClientConnection
 from jmsish.client.vendors.cbs import CbsClient, TokenFactory
 from jmsish.drivers.transports.tcp import is_loopback
@@ -16,12 +15,13 @@ from jmsish.drivers.transports.tls import client_context
 from jmsish.errors import ConnectionLostError, JMSSecurityError
 from jmsish.options import ConnectionOptions, ConnectionTarget
 from jmsish.options.connection import TLS_OPTIONS
-from jmsish.profiles.shared_access import SAS_TOKEN, AccessKey, token_type
+from jmsish.profiles.shared_access import AccessKey
 from jmsish.sasl.negotiation import SaslClient
-from jmsish.sasl.oauth import check_token
 
 
-def tls_context(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) -> ssl.SSLContext | None:
+def tls_context(
+    target: ConnectionTarget, ssl_context: ssl.SSLContext | None, *, alpn: bool = True
+) -> ssl.SSLContext | None:
     """Return the TLS context for a broker, or None if its scheme has no TLS."""
     if not target.is_secure:
         return None
@@ -38,11 +38,24 @@ def tls_context(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) ->
         key_password=options.tls_key_password,
         verify=options.tls_verify,
         verify_host=options.tls_verify_host,
-        alpn=not target.is_websocket,  # a WebSocket starts with HTTP, not AMQP
+        alpn=alpn and not target.is_websocket,  # a WebSocket starts with HTTP, not AMQP
     )
 
 
 _DEFAULTS = ConnectionOptions()
+
+
+def tls_context_for_retry(
+    target: ConnectionTarget, ssl_context: ssl.SSLContext | None, error: Exception
+) -> ssl.SSLContext | None:
+    """Return a context without ALPN if the peer refused our protocol name, and otherwise None.
+
+    A TLS terminator that also serves HTTP may refuse every other name (RFC 7301, 3.2), yet forward a connection that
+    names none. An application's own context is never changed.
+    """
+    if ssl_context is None and "no application protocol" in str(error):
+        return tls_context(target, None, alpn=False)
+    return None
 
 
 def check_ssl_context(target: ConnectionTarget, ssl_context: ssl.SSLContext | None) -> None:
@@ -55,7 +68,7 @@ def check_ssl_context(target: ConnectionTarget, ssl_context: ssl.SSLContext | No
         raise ValueError(f"ssl_context requires an amqps:// or amqpwss:// URL, not {target.url}")
 
 
-def sasl_client(target: ConnectionTarget, token: str | None, ssl_context: ssl.SSLContext | None) -> SaslClient | None:
+def sasl_client(target: ConnectionTarget, secrets: Secrets, ssl_context: ssl.SSLContext | None) -> SaslClient | None:
     """Return the SASL settings, or None for an anonymous ``vm://`` connection.
 
     EXTERNAL is allowed if it was requested or there are no other credentials. An SSL context does not reveal whether it
@@ -69,8 +82,8 @@ def sasl_client(target: ConnectionTarget, token: str | None, ssl_context: ssl.SS
         return SaslClient(("ANONYMOUS",), exposed=exposed, uses_cbs=True, layered=layered)
     mechanisms = options.sasl_mechanisms
     has_certificate = target.is_secure and (options.tls_certificate is not None or ssl_context is not None)
-    no_other_credentials = target.username is None and target.password is None and token is None
-    password = target.password
+    no_other_credentials = target.username is None and target.password is None and options.token is None
+    password = secrets.password
     if target.scheme == "vm" and password is None:
         password = ""  # an in-process broker trusts the user name
     return SaslClient(
@@ -78,7 +91,8 @@ def sasl_client(target: ConnectionTarget, token: str | None, ssl_context: ssl.SS
         target.username,
         password,
         has_certificate and (no_other_credentials or "EXTERNAL" in (mechanisms or ())),
-        token=token,
+        token=secrets.token,
+        kerberos=secrets.kerberos,
         host=target.host,
         port=target.port,
         exposed=exposed,
@@ -100,80 +114,29 @@ FetchToken = Callable[[ConnectionTarget], "str | None | Awaitable[str | None]"]
 
 
 def cbs_client(
-    core: ClientConnection, target: ConnectionTarget, token: str | None, fetch: FetchToken
+    core: ClientConnection, target: ConnectionTarget, secrets: Secrets, fetch: FetchToken
 ) -> CbsClient | None:
     """Return the client for claims-based security (CBS), or None if the ``cbs`` option is off."""
     if not target.options.cbs:
         return None
     renew = partial(fetch, target) if target.options.token is not None else None
-    return CbsClient(core, token_factory(target, token), renew)
+    return CbsClient(core, token_factory(target, secrets), renew)
 
 
-def token_factory(target: ConnectionTarget, token: str | None) -> TokenFactory | None:
-    """Return the function that creates CBS tokens for a broker, or None if a token must be fetched first."""
-    if token is not None:
+def token_factory(target: ConnectionTarget, secrets: Secrets) -> TokenFactory | None:
+    """Return the function that creates CBS tokens for a broker, or None if a token or key must be fetched first."""
+    if (token := secrets.token) is not None:
         return lambda audience, expiry: token
     if target.options.token is not None:
         return None
     if target.username is None or target.password is None:
         raise ValueError("cbs requires token=, or a shared access key's name and value as username and password")
-    return AccessKey(target.username, target.password).token
-
-
-def fetch_token(target: ConnectionTarget) -> str | None:
-    """Fetch a new token for a threaded connection."""
-    result = _call_token_function(target)
-    if inspect.isawaitable(result):
-        if inspect.iscoroutine(result):
-            result.close()
-        raise TypeError("the token function is async: use a plain function, or connect with jmsish.aio")
-    return _check_token(target, result)
-
-
-async def fetch_token_async(target: ConnectionTarget) -> str | None:
-    """Fetch a new token for an asyncio connection, whose token function may be async."""
-    result = _call_token_function(target)
-    if inspect.isawaitable(result):
-        try:
-            result = await result
-        except Exception as error:
-            raise token_error(target, f"the token function raised {type(error).__name__}") from error
-        if result is None:
-            raise TypeError("the token must be a str, not NoneType")
-    return _check_token(target, result)
-
-
-def _check_token(target: ConnectionTarget, token: object) -> str | None:
-    if target.options.cbs and isinstance(token, str) and token_type(token) == SAS_TOKEN:
-        check_token(token.partition(" ")[2])  # unlike an OAuth token, a signature has a space after its prefix
-        return token
-    return None if token is None else check_token(token)
-
-
-def _call_token_function(target: ConnectionTarget) -> Any:
-    token = target.options.token
-    if token is None or (target.scheme == "vm" and not target.options.cbs):
-        return None
-    try:
-        result = token()
-    except Exception as error:
-        raise token_error(target, f"the token function raised {type(error).__name__}") from error
-    if result is None:
-        raise TypeError("the token must be a str, not NoneType")
-    return result
-
-
-def token_error(target: ConnectionTarget, reason: str) -> JMSSecurityError:
-    """Create the error for a failed token function.
-
-    ``reason`` must not quote the exception that the function raised, because that may hold secrets.
-    """
-    return JMSSecurityError(f"cannot connect to {target.peer}: no token is available: {reason} (stage: SASL)")
+    return None if secrets.password is None else AccessKey(target.username, secrets.password).token
 
 
 @contextmanager
 def as_failed_attempt(broker: ConnectionTarget, stage: str) -> Iterator[None]:
-    """Treat a bad token or TLS file as one failed connection attempt: the next attempt may find a valid one."""
+    """Treat a bad secret or TLS file as one failed connection attempt: the next attempt may find a valid one."""
     try:
         yield
     except (TypeError, ValueError, ImportError) as error:

@@ -21,6 +21,7 @@ from jmsish.options.validators import (
     VHOST,
     ValidatedOptions,
     choice,
+    choice_or_count,
     count,
     option,
     optional,
@@ -61,9 +62,9 @@ class ConnectionOptions(ValidatedOptions):
     """Approximate number of bytes that each consumer may prefetch. None limits only the message count."""
     force_sync_send: bool = option(False, FLAG)
     """Whether non-persistent and transacted sends also wait for the broker to accept the message."""
-    rabbitmq_stream_offset: str = option("next", choice("first", "last", "next"))
-    """Where a new consumer of a RabbitMQ stream starts: the ``"first"`` message, the ``"last"`` chunk, or the
-    ``"next"`` message."""
+    rabbitmq_stream_offset: str | int = option("next", choice_or_count("first", "last", "next"))
+    """Where a new consumer of a RabbitMQ stream starts: the ``"first"`` message, the ``"last"`` chunk, the
+    ``"next"`` message, or a numeric offset."""
     cancel_on_commit: str = option("auto", choice("auto", "always", "never"))
     """Whether a commit releases unread prefetched messages: ``"always"``, ``"never"``, or ``"auto"`` to release them
     when the session has another consumer on the same queue.
@@ -73,11 +74,13 @@ class ConnectionOptions(ValidatedOptions):
     connect_timeout: float | None = option(15, _TIMEOUT)
     """Seconds allowed for connecting, including all handshakes. None means no limit."""
     request_timeout: float | None = option(60, _TIMEOUT)
-    """Seconds to wait for the response to a request other than a send, such as a commit. None means no limit."""
+    """Seconds allowed for a call that waits for the broker, other than a send, receive or close; for example a commit.
+    None means no limit."""
     send_timeout: float | None = option(None, _TIMEOUT)
     """Seconds allowed for a send, including any wait for link credit. None means no limit."""
     close_timeout: float | None = option(60, _TIMEOUT)
-    """Seconds to wait for the broker when closing. None means no limit."""
+    """Seconds allowed for a whole close, including the wait for running listeners and callbacks. None means no limit.
+    """
     idle_timeout: float = option(60, seconds(optional=False))
     """Seconds of silence from the broker after which the connection is considered lost; 0 disables the check. The
     client advertises half this value (AMQP 2.4.5), and Qpid Broker-J rejects an advertised value below one second.
@@ -143,7 +146,12 @@ class ConnectionOptions(ValidatedOptions):
     """Whether property names must be JMS identifiers. Set it to False to send names such as ``x-request-id``."""
 
     sasl_mechanisms: tuple[str, ...] | None = option(None, NAMES)
-    """Allowed SASL mechanisms, in order of preference. None allows all that suit the credentials."""
+    """Allowed SASL mechanisms, in order of preference. None allows all that suit the credentials, except
+    ``"GSSAPI"`` (Kerberos), which must be listed and needs the ``kerberos`` extra."""
+    kerberos_service: str | None = option(None, NON_EMPTY)
+    """Service part of the broker's Kerberos principal, ``SERVICE/HOST``. None uses ``"amqp"``."""
+    kerberos_server_name: str | None = option(None, NON_EMPTY)
+    """Host part of the broker's Kerberos principal. None uses the URL's host."""
     cbs: bool = option(False, FLAG)
     """Whether to use the claims-based security of Azure Service Bus: connect anonymously, then send a token for each
     address to ``$cbs``. The ``token`` option supplies it; otherwise it is signed with the password as the shared access

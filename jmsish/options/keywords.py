@@ -20,7 +20,7 @@ class OptionKeywords(TypedDict, total=False):
     browser_prefetch: int | None
     prefetch_bytes: int | None
     force_sync_send: bool
-    rabbitmq_stream_offset: Literal["first", "last", "next"]
+    rabbitmq_stream_offset: Literal["first", "last", "next"] | int
     cancel_on_commit: Literal["auto", "always", "never"]
     local_priority: bool
     connect_timeout: float | timedelta | None
@@ -48,6 +48,8 @@ class OptionKeywords(TypedDict, total=False):
     jms_annotations: bool
     validate_property_names: bool
     sasl_mechanisms: str | Sequence[str] | None
+    kerberos_service: str | None
+    kerberos_server_name: str | None
     cbs: bool
     token: Callable[[], str | Awaitable[str]] | None
     allow_cleartext: bool

@@ -52,6 +52,8 @@ QPID_NAMES: Mapping[str, tuple[str, Callable[[str, str], Any]]] = {
     "amqp.vhost": ("vhost", TEXT.read),
     "amqp.maxFrameSize": ("max_frame_size", _INTEGER.read),
     "amqp.saslMechanisms": ("sasl_mechanisms", TEXT.read),
+    "sasl.options.protocol": ("kerberos_service", TEXT.read),
+    "sasl.options.serverName": ("kerberos_server_name", TEXT.read),
     "transport.verifyHost": ("tls_verify_host", FLAG.read),
     "transport.trustAll": ("tls_verify", lambda name, text: not FLAG.read(name, text)),
     "jms.queuePrefix": ("queue_prefix", TEXT.read),
@@ -138,7 +140,7 @@ QPID_UNSUPPORTED: Mapping[str, tuple[str | None, str]] = {
     "transport.default*Port": (None, "put the port in the URL"),
     "transport.local*": (None, "choose the source address with the operating system's routing table"),
     "transport.ws.*": (None, "authenticate with SASL, or add HTTP headers in a reverse proxy"),
-    "sasl.options.*": (None, "Kerberos is not available; use SCRAM, an OAuth token or a client certificate"),
+    "sasl.options.*": (None, "JAAS is not used; get a ticket with kinit, or name a keytab in KRB5_CLIENT_KTNAME"),
     "discovery.*": (None, "list the brokers in a failover: URL"),
     "provider.*": (None, "it tunes Java threads; remove it"),
     "proxy.*": (None, "use jms.proxy=http://host:port"),
@@ -160,7 +162,7 @@ def read_parameter(name: str, text: str, *, hide_value: bool = False) -> dict[st
     if name in WITHOUT_EFFECT:
         return {}
     for pattern, (default, alternative) in QPID_UNSUPPORTED.items():
-        if fnmatchcase(name, pattern):
+        if fnmatchcase(name, pattern) and name not in QPID_NAMES:
             if text.lower() == default:
                 return {}
             accepted = f" except with the value {default}" if default else ""

@@ -51,8 +51,8 @@ class ConnectionTarget(PicklableFields):
     """The name of the embedded broker, for ``vm``."""
     username: str | None = None
     """The user name for authentication."""
-    password: str | None = field(default=None, repr=False)
-    """The password, which is left out of the repr."""
+    password: Password | None = field(default=None, repr=False)
+    """The password, or a function that returns it. It is left out of the repr."""
     client_id: str | None = None
     """The JMS client ID."""
     options: ConnectionOptions = field(default_factory=ConnectionOptions)
@@ -65,9 +65,11 @@ class ConnectionTarget(PicklableFields):
     def __post_init__(self) -> None:
         for name, forbidden in _FORBIDDEN.items():
             value = getattr(self, name)
-            if value is not None and not isinstance(value, str):
+            if value is None or (name == "password" and callable(value)):
+                continue
+            if not isinstance(value, str):
                 raise TypeError(f"{name} must be a str, not {type(value).__name__}")
-            if value is not None and forbidden.search(value):
+            if forbidden.search(value):
                 raise ValueError(f"the {name} contains a control character or an unpaired surrogate")
 
     @property
@@ -137,7 +139,7 @@ def parse_url(
     Args:
         url: The URL. Percent-encode special characters in credentials and option values.
         username: The user name.
-        password: The password.
+        password: The password, or a function that returns it for each connection attempt.
         client_id: The JMS client ID.
         **options: Fields of :class:`ConnectionOptions` and, for a failover URL, :class:`FailoverOptions`.
 

@@ -139,6 +139,18 @@ def choice(*choices: str) -> Validator:
     return Validator(check)
 
 
+def choice_or_count(*choices: str) -> Validator:
+    """Accept one of the given strings, or a non-negative 64-bit integer."""
+    named, numeric = choice(*choices), count(0, (1 << 63) - 1)
+
+    def check(name: str, value: Any) -> Any:
+        if isinstance(value, bool) or not isinstance(value, (str, int)):
+            raise TypeError(f"{name} must be one of {', '.join(choices)} or an integer, not {value!r}")
+        return (named if isinstance(value, str) else numeric).check(name, value)
+
+    return Validator(check, lambda name, text: numeric.read(name, text) if text.lstrip("-").isdecimal() else text)
+
+
 def optional(validator: Validator) -> Validator:
     """Extend a validator to accept None."""
     return Validator(lambda name, value: None if value is None else validator.check(name, value), validator.read)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import ClassVar, Final
+from typing import ClassVar, Final, Protocol
 
 CONTROL_CHARACTERS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 """Characters forbidden in any identity.
@@ -15,6 +15,24 @@ They could make other software truncate the name, or forge log and terminal outp
 
 AUTH_FAILED, SYSTEM_ERROR, TEMPORARY_ERROR = 1, 2, 4
 """The SASL failure codes ``auth``, ``sys`` and ``sys-temp`` (Part 5, 5.3.3)."""
+
+
+class KerberosError(Exception):
+    """A Kerberos operation failed."""
+
+
+class SecurityContext(Protocol):
+    """The client's side of a GSS-API security context (RFC 2743). Its methods raise `KerberosError`."""
+
+    initial_token: bytes
+    complete: bool
+    """Whether the server has proved its identity."""
+
+    def step(self, token: bytes) -> bytes: ...
+
+    def unwrap(self, message: bytes) -> bytes: ...
+
+    def wrap(self, message: bytes) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +47,7 @@ class Credentials:
     host: str | None = None
     """The server's host name, which OAUTHBEARER sends (RFC 7628, 3.1)."""
     port: int | None = None
+    kerberos: SecurityContext | None = field(default=None, repr=False)
 
 
 # Client mechanisms

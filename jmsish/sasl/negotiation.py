@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS, ProtocolError
+from jmsish.sasl.kerberos import GssapiClient
 from jmsish.sasl.mechanisms import (
     AnonymousClient,
     AnonymousServer,
@@ -21,6 +22,7 @@ from jmsish.sasl.mechanisms import (
     ExternalServer,
     PlainClient,
     PlainServer,
+    SecurityContext,
     ServerMechanism,
     StepResult,
     Verdict,
@@ -50,6 +52,7 @@ __all__ = [
 
 CLIENT_MECHANISMS: Final[tuple[type[ClientMechanism], ...]] = (
     ExternalClient,
+    GssapiClient,
     OAuthBearerClient,
     XOAuth2Client,
     ScramSha512Client,
@@ -57,7 +60,7 @@ CLIENT_MECHANISMS: Final[tuple[type[ClientMechanism], ...]] = (
     PlainClient,
     AnonymousClient,
 )
-"""In order of preference. A certificate or token is a deliberate choice, so it precedes a password."""
+"""In order of preference. A certificate, ticket or token is a deliberate choice, so it precedes a password."""
 
 _BY_NAME: Final = {mechanism.name: mechanism for mechanism in CLIENT_MECHANISMS}
 
@@ -83,13 +86,14 @@ class SaslClient:
         external: bool = False,
         *,
         token: str | None = None,
+        kerberos: SecurityContext | None = None,
         host: str | None = None,
         port: int | None = None,
         exposed: bool = False,
         uses_cbs: bool = False,
         layered: bool = False,
     ) -> None:
-        self.credentials = Credentials(username, password, external, token, host, port)
+        self.credentials = Credentials(username, password, external, token, host, port, kerberos)
         self.exposed = exposed
         self.uses_cbs = uses_cbs
         self.layered = layered
@@ -137,10 +141,13 @@ class SaslClient:
         if unsafe:
             raise _cleartext_error(" and ".join(unsafe))
         usable = ", ".join(mechanism.name for mechanism in self.usable()) or "none"
+        hint = self._password_hint(offered)
+        if GssapiClient.name in offered and not self._explicit:
+            hint += ' (for Kerberos, set sasl_mechanisms="GSSAPI")'
         raise ProtocolError(
             UNAUTHORIZED_ACCESS,
             f"no SASL mechanism in common: the server offers {', '.join(offered) or 'none'}; "
-            f"usable with the credentials given: {usable}{self._password_hint(offered)}",
+            f"usable with the credentials given: {usable}{hint}",
         )
 
     def _password_hint(self, offered: Sequence[str]) -> str:

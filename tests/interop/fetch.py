@@ -83,6 +83,16 @@ def stomp() -> None:
         raise Missing("stomp.py is not installed (pip install '.[peers]')")
 
 
+def kerberos(name: str) -> str:
+    """Return the path of a program of MIT Kerberos."""
+    if importlib.util.find_spec("gssapi") is None:
+        raise Missing("gssapi is not installed (pip install '.[kerberos]', needs a C compiler and libkrb5-dev)")
+    path = shutil.which(name) or shutil.which(name, path="/usr/sbin")
+    if path is None:
+        raise Missing(f"{name} is not installed (apt-get install krb5-kdc krb5-admin-server krb5-user)")
+    return path
+
+
 def rhea() -> Path:
     """Install rhea and ws (Node has no WebSocket before version 22), and return the value for NODE_PATH."""
     program("node", "rhea")
@@ -208,10 +218,14 @@ def rabbitmq_3() -> Path:
     return server
 
 
+def go_compiler() -> str:
+    default = Path("/usr/local/go/bin/go")  # Go's installer does not add this to the PATH.
+    return str(default) if default.exists() else program("go", "a peer written in Go")
+
+
 def go_amqp() -> Path:
     """Compile the tests of go-amqp and return the executable."""
-    default = Path("/usr/local/go/bin/go")  # Go's installer does not add this to the PATH.
-    go = str(default) if default.exists() else program("go", "go-amqp")
+    go = go_compiler()
     with _locked_cache(f"go-amqp-{GO_AMQP_VERSION}") as folder:
         tests = folder / "go-amqp.test"
         if not tests.exists():

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from jmsish._api.credentials import sasl_client
+from jmsish._api.secrets import Secrets
 from jmsish.options import (
     QPID_NAMES,
     WITHOUT_EFFECT,
@@ -340,7 +341,7 @@ def test_control_characters_in_host_are_rejected(host: str) -> None:
     ],
 )  # fmt: skip
 def test_cleartext_exposure_is_detected(url: str, proxy: str | None, exposed: bool) -> None:
-    sasl = sasl_client(parse_url(url, username="u", password="p", proxy=proxy), None, None)
+    sasl = sasl_client(parse_url(url, username="u", password="p", proxy=proxy), Secrets("p"), None)
     assert sasl is not None and sasl.exposed is exposed
 
 

@@ -9,6 +9,7 @@ from errno import ECONNRESET, EPROTO
 from time import perf_counter
 
 from jmsish._api.connect import transport_layers
+from jmsish._api.credentials import tls_context_for_retry
 from jmsish.cli.doctor.findings import OK, SKIPPED, Finding, Report, StageError
 from jmsish.cli.doctor.protocols import DEFAULT_ADVICE, advice_for, detect_protocol, identify_protocol
 from jmsish.codec.frames import SASL_FRAME, SASL_HEADER, read_descriptor
@@ -37,6 +38,7 @@ class ConnectionProbe:
         self.host, self.port = target.host, target.port
         self.endpoint = f"{target.host}:{target.port}"
         self.context = context
+        self._alpn_refused = False
         self.timeout = timeout
         self.websocket, self.proxy = transport_layers(target)
         self.addresses: list[tuple[int, tuple[object, ...]]] = []
@@ -156,6 +158,9 @@ class ConnectionProbe:
         except TimeoutError:
             raise StageError(f"the TLS handshake timed out after {self.timeout:g} s", self._tls_advice()) from None
         except (ssl.SSLError, OSError) as error:
+            if not self._alpn_refused and (context := tls_context_for_retry(self.target, None, error)):
+                self.context, self._alpn_refused = context, True
+                return f"{self.check_tls()}, without ALPN (the peer refuses the name amqp)"
             reason = describe_tls_error(error, b"") if isinstance(error, ssl.SSLError) else error.strerror or error
             raise StageError(f"the TLS handshake failed: {reason}", self._tls_advice()) from None
 

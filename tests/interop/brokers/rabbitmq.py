@@ -15,6 +15,11 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
 import jmsish
 from tests.interop import fetch
 from tests.interop.brokers.base import CAPACITY, START_TIMEOUT, Server, free_port
@@ -85,6 +90,8 @@ class RabbitMQ(_Node):
     """The type of the queues declared from now on: `classic`, `quorum` or `stream`."""
 
     _last_quorum_queue = ""
+    _plugins = "rabbitmq_management"
+    _settings: tuple[str, ...] = ()
 
     def kill(self) -> None:
         """Wait until the newest quorum queue is registered on disk; RabbitMQ cannot recover it before that."""
@@ -97,7 +104,8 @@ class RabbitMQ(_Node):
     def configure(self) -> None:
         self._http_port = free_port()
         self._write_config(
-            "rabbitmq_management",
+            self._plugins,
+            *self._settings,
             "management.tcp.ip = 127.0.0.1",
             f"management.tcp.port = {self._http_port}",
             # Sends to queues are authorised against the default exchange, so they cannot be forbidden per queue.
@@ -146,6 +154,36 @@ class RabbitMQ(_Node):
     def join_cluster(self) -> None:
         command = [fetch.rabbitmq() / "lib/rabbitmq/sbin/rabbitmqctl", "join_cluster", self._seed.node_name]
         subprocess.run(command, env={**os.environ, **self.environment()}, check=True, timeout=START_TIMEOUT)
+
+
+class OAuthRabbitMQ(RabbitMQ):
+    """RabbitMQ 4 with its OAuth 2 plugin. It trusts the tokens from `issue_token`."""
+
+    name = "rabbitmq-oauth"
+    _plugins = "rabbitmq_management,rabbitmq_auth_backend_oauth2"
+
+    def configure(self) -> None:
+        self._key = rsa.generate_private_key(65537, 2048)
+        public_key = self._key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+        (self.folder / "issuer.pem").write_bytes(public_key)
+        self._settings = (
+            "auth_backends.1 = rabbit_auth_backend_oauth2",
+            "auth_backends.2 = internal",  # For the management API.
+            "auth_oauth2.resource_server_id = rabbitmq",
+            f"auth_oauth2.signing_keys.issuer = {self.folder / 'issuer.pem'}",
+        )
+        super().configure()
+
+    def issue_token(self, lifetime: int) -> str:
+        """Return a JSON Web Token with all permissions that expires in `lifetime` seconds."""
+
+        def encode(data: bytes) -> bytes:
+            return base64.urlsafe_b64encode(data).rstrip(b"=")
+
+        scopes = [f"rabbitmq.{permission}:*/*" for permission in ("configure", "read", "write")]
+        claims = {"sub": "shop", "aud": ["rabbitmq"], "scope": scopes, "exp": int(time.time()) + lifetime}
+        content = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "issuer"}, claims))
+        return (content + b"." + encode(self._key.sign(content, PKCS1v15(), SHA256()))).decode()
 
 
 class RabbitMQ3(_Node):

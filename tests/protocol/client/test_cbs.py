@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from jmsish._api.connect import engine_factory
+from jmsish._api.secrets import Secrets
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
 from jmsish.client.vendors.cbs import LIFETIME, CbsClient
@@ -206,7 +207,7 @@ def test_reconnect_uses_a_fresh_token() -> None:
     target = parse_url("failover:(amqps://ns.servicebus.windows.net)", cbs=True, token=lambda: "asked").targets[0]
     peer = CbsPeer()
     peer.core.cbs = CbsClient(peer.core, lambda audience, expiry: "old")
-    engine_factory(peer.core, target, "new", None)("container")
+    engine_factory(peer.core, target, Secrets(token="new"), None)("container")
     consumer_of(peer, "a")
     assert peer.put[0]["token"] == "new"
 
