@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import re
 
-_LOGGERS = ("jmsish.app", "jmsish.broker", "jmsish.client", "jmsish.drivers", "jmsish.frames", "jmsish.trace")
+LOGGERS = ("jmsish.app", "jmsish.broker", "jmsish.client", "jmsish.drivers", "jmsish.frames", "jmsish.trace")
 # C0 and C1 controls, line separators and bidirectional overrides.
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
 
@@ -17,7 +17,7 @@ def escape_controls(text: str, keep: str = "") -> str:
 
 def install_log_escaping() -> None:
     """Add the escaping filter to each of the library's loggers; filters are not inherited from a parent."""
-    for name in _LOGGERS:
+    for name in LOGGERS:
         logging.getLogger(name).addFilter(_escape_record)
 
 

@@ -14,6 +14,7 @@ that the specification prescribes. Nothing is written after a failure or a local
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from struct import Struct
 from struct import error as StructError
@@ -160,6 +161,7 @@ class Engine(Endpoint):
         self.discard_limit = discard_limit
         self.unread_limit = UNREAD_LIMIT
         self._handshake = Handshake(server, sasl, hostname)
+        self._log = logging.getLogger("jmsish.broker" if server else "jmsish.client")
         self.is_server = server
         self.limits = limits
         self._heartbeat = Heartbeat(idle_timeout, opening_timeout, limits.frame_timeout)
@@ -528,6 +530,7 @@ class Engine(Endpoint):
             self.fail(error.condition, error.description)
             return
         except Exception as error:  # A bug in the engine must affect only this connection.
+            self._log.exception("an internal error in the protocol engine closed a connection")
             self.fail(INTERNAL_ERROR, f"{type(error).__name__}: {error}")
             return
         if (pos < len(data) or self.pending_disposition is not None) and not self.input_closed:

@@ -8,6 +8,7 @@ from time import monotonic
 
 from jmsish._clock import RealTimeDeadline
 from jmsish.drivers.interfaces import ClientCore, SteppedClock
+from jmsish.errors import ConnectionLostError, JMSError
 
 #: Buffered output is written once it reaches this size. A write costs about 5 µs, which is then shared by about 60
 #: small messages.
@@ -20,6 +21,27 @@ COALESCE_SECONDS = 0.001
 #: The threaded driver writes an open transaction's output once it reaches this size, which is about one packet: an
 #: Ethernet frame carries 1,448 bytes of TCP payload.
 LINGER_BYTES = 1400
+
+
+def internal_error(context: str, cause: BaseException) -> ConnectionLostError:
+    """Return the error that ends a connection after an unexpected exception, whose traceback it keeps."""
+    error = ConnectionLostError(f"{context}: {cause!r}", scope="connection")
+    error.__cause__ = cause
+    return error
+
+
+def ended_error(peer: str, failure: JMSError | None) -> ConnectionLostError:
+    """Return the error for a wait on a connection that has ended.
+
+    The stored ``failure`` is only its cause: each ``raise`` would extend its traceback and keep more frames alive.
+    """
+    if failure is None:
+        return ConnectionLostError(f"connection to {peer} has ended", scope="connection")
+    error = ConnectionLostError(
+        str(failure), scope="connection", condition=failure.condition, description=failure.description
+    )
+    error.__cause__ = failure
+    return error
 
 
 class BaseDriver(ABC):

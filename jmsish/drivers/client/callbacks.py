@@ -41,6 +41,10 @@ class CallbackThread:
         """The running callback if the caller is inside it, otherwise None."""
         return self._calling if self._calling is not None and threading.current_thread() is self._thread else None
 
+    @property
+    def is_started(self) -> bool:
+        return self._thread is not None
+
     def take(self, calls: list[Call]) -> None:
         """Move ``calls`` to the queue, leaving the list empty. Requires the connection lock."""
         if self._thread is None:

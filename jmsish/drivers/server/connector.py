@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import socket
 import ssl
 from collections.abc import Callable
@@ -15,10 +16,13 @@ from jmsish.drivers.server.bridge import connect_drivers
 from jmsish.drivers.server.connection import HANDSHAKE_TIMEOUT, SocketOutlet
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.listener import SocketReactor
+from jmsish.drivers.threads import log_exception
 from jmsish.drivers.transports.layers import Layer, combine_layers, describe_failure
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.tls import TlsCodec
-from jmsish.errors import ConnectionLostError, IllegalStateError
+from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError
+
+_log = logging.getLogger("jmsish.broker")
 
 PORTS = {"amqp": 5672, "amqps": 5671}
 
@@ -110,6 +114,8 @@ class Dialer:
         try:
             self._connect(request)
         except Exception as error:
+            if not isinstance(error, (OSError, JMSError)):
+                log_exception(_log, "internal error while connecting to another router")
             reason = str(error) or type(error).__name__
             self._driver.call(lambda: request.connector.failed(reason))
 

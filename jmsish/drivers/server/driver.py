@@ -23,6 +23,7 @@ from functools import partial
 from time import monotonic
 from typing import Any, TypeVar
 
+from jmsish.drivers.deferred_logs import deferred, emit_deferred
 from jmsish.drivers.forks import brokers
 from jmsish.drivers.interfaces import BrokerCore, ServerConnection, SteppedClock, as_stepped_clock
 from jmsish.drivers.server.alarm import Alarm
@@ -211,6 +212,8 @@ class BrokerDriver:
             finally:
                 if taken and taken[0]:
                     self._lock.release()
+                    if deferred:
+                        emit_deferred()
         finally:
             if to_wake:
                 wake_all(to_wake)
@@ -244,6 +247,8 @@ class BrokerDriver:
             finally:
                 wake_all(to_wake)
                 self.pump()
+                if deferred:
+                    emit_deferred()
         except Exception:
             raise
         except BaseException:

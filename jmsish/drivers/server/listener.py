@@ -30,7 +30,7 @@ from jmsish.drivers.transports.layers import combine_layers
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.tls import TlsCodec
 from jmsish.drivers.transports.websocket import WebSocketCodec
-from jmsish.errors import IllegalStateError, ResourceAllocationError
+from jmsish.errors import IllegalStateError, JMSError, ResourceAllocationError
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -357,7 +357,8 @@ class SocketReactor:
         try:
             outlet.start()
         except Exception as error:
-            _log.warning("cannot serve the connection from %s: %s", outlet.peer, error)
+            is_bug = not isinstance(error, (OSError, JMSError))
+            _log.warning("cannot serve the connection from %s: %s", outlet.peer, error, exc_info=is_bug)
             outlet.close()
 
     def watch(self, outlet: SocketOutlet, *, reading: bool, writing: bool) -> None:
