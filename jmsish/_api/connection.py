@@ -13,6 +13,7 @@ from jmsish._api.metadata import ConnectionMetaData
 from jmsish.client.connection import ClientConnection
 from jmsish.errors import IllegalStateError
 from jmsish.options import ConnectionTarget, OptionKeywords, parse_url
+from jmsish.options.keywords import Password
 
 if TYPE_CHECKING:  # the threaded API must not import asyncio
     from jmsish.drivers.client.aio import LoopDriver
@@ -117,7 +118,7 @@ class BaseConnectionFactory:
         url: str,
         *,
         username: str | None = None,
-        password: str | None = None,
+        password: Password | None = None,
         client_id: str | None = None,
         ssl_context: ssl.SSLContext | None = None,
         **options: Unpack[OptionKeywords],
@@ -127,6 +128,6 @@ class BaseConnectionFactory:
         self._ssl_context = ssl_context
         parse_url(url, **self._given)
 
-    def _target(self, username: str | None, password: str | None) -> ConnectionTarget:
-        credentials = {} if username is None else {"username": username, "password": password}
+    def _target(self, username: str | None, password: Password | None) -> ConnectionTarget:
+        credentials: dict[str, Any] = {} if username is None else {"username": username, "password": password}
         return parse_url(self._url, **self._given | credentials)

@@ -8,6 +8,7 @@ from typing import Any
 
 from jmsish._api.arguments import check_integer, check_selector, to_destination, to_topic
 from jmsish._api.session import BaseSession
+from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
@@ -92,7 +93,7 @@ class BaseBrowser:
         if self._queue.is_topic:
             raise InvalidDestinationError(f"cannot browse {queue}: a browser requires a queue")
         self._selector = check_selector(selector)
-        self._cursors: list[ClientConsumer] = []
+        self._cursors: list[ClientBrowser] = []
         self._closed = False
 
     @property
@@ -129,11 +130,10 @@ def new_consumer(
         browser=browsing,
         default=session.connection.profile.default_prefetch,
     )
-    return ClientConsumer(
+    return (ClientBrowser if browsing else ClientConsumer)(
         session,
         destination,
         prefetch=default if prefetch is None else check_integer(prefetch, "prefetch", 0, 0xFFFF),
-        browsing=browsing,
         selector=check_selector(selector),
         no_local=bool(no_local) and destination.is_topic,  # JMS leaves it undefined for queues
         priority=check_integer(priority, "consumer priority", Int.MIN, Int.MAX),

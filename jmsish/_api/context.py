@@ -249,7 +249,7 @@ class BaseJMSProducer(ProducerSettings):
 
         Args:
             name: The property name. It overrides a message's own property of that name.
-            value: A boolean, number, string or None.
+            value: A property value; see :class:`~jmsish.message.Properties`.
 
         Raises:
             ValueError: The name is invalid.

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from jmsish._api.base import FactoryMethods
+from jmsish._api.deadline import Deadline
 from jmsish.client.delivery_tracker import DeliveryTracker
+from jmsish.client.operations import Procedure
 from jmsish.client.session import ClientSession
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError
@@ -17,6 +19,8 @@ from jmsish.modes import AcknowledgeMode
 if TYPE_CHECKING:  # the threaded API must not import asyncio
     from jmsish.drivers.client.aio import LoopDriver
     from jmsish.drivers.client.threaded import ThreadedDriver
+
+T = TypeVar("T")
 
 _INDIVIDUAL = AcknowledgeMode.INDIVIDUAL  # before Python 3.12, this lookup is too slow to repeat for every message
 
@@ -75,6 +79,17 @@ class BaseSession(FactoryMethods):
     def _check_open(self) -> None:
         if self._core.closed:
             raise IllegalStateError("the session is closed")
+
+    def _request(self, procedure: Procedure[T]) -> Procedure[T]:
+        """Return ``procedure``, limited as a whole to ``request_timeout``."""
+        return Deadline.for_request(self._core.connection).bound(procedure)
+
+    def _commit(self, deadline: Deadline) -> Procedure[None]:
+        """Commit by ``deadline``. The wait for unconfirmed sends ends earlier, to leave time for rolling back."""
+        controller = self._core.transaction()
+        if controller.unconfirmed:
+            yield from deadline.early().bound(controller.wait_for_sends())
+        yield from deadline.bound(self._core.commit())
 
     def _schedule_flush(self) -> None:
         """Schedule a write for frames that no caller waits for. In a transaction, they can wait for the commit."""

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, overload
 
 from jmsish._api.arguments import Duration, to_timeout
 from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
+from jmsish._api.deadline import Deadline
 from jmsish._api.listeners import check_listener
 from jmsish.aio.closing import Closeable
+from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
+from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
@@ -42,7 +46,8 @@ class MessageConsumer(BaseConsumer, Closeable):
         """Wait for a message and return it.
 
         Args:
-            timeout: The longest wait, in seconds. 0 acts like ``receive_no_wait``; None has no limit.
+            timeout: The longest wait, in seconds. 0 acts like ``receive_no_wait``; None has no limit. When it
+                expires, confirming that no message is in flight can take up to one second more.
 
         Returns:
             The message, or None if the timeout expires or the consumer closes meanwhile.
@@ -51,7 +56,8 @@ class MessageConsumer(BaseConsumer, Closeable):
             IllegalStateError: The consumer is already closed, or its session has a listener.
             JMSError: The connection failed.
         """
-        if timeout == 0:
+        seconds = to_timeout(timeout)
+        if seconds == 0:
             return await self.receive_no_wait()
         exclusive = self._session._exclusive
         if exclusive.is_polling:
@@ -60,7 +66,7 @@ class MessageConsumer(BaseConsumer, Closeable):
             delivery = None if self._session._driver.is_stale else self._receive_now()
             if delivery is None:
                 async with self._receiving:  # taken before yielding, so a concurrent close makes this return None
-                    delivery = await self._receive_waiting(timeout)
+                    delivery = await self._receive_waiting(seconds)
         return None if delivery is None else self._to_message(delivery)
 
     def _receive_now(self) -> Delivery | None:
@@ -71,14 +77,13 @@ class MessageConsumer(BaseConsumer, Closeable):
             self._session._schedule_flush()
         return delivery
 
-    async def _receive_waiting(self, timeout: Duration | None) -> Delivery | None:
+    async def _receive_waiting(self, seconds: float | None) -> Delivery | None:
         driver = self._session._driver
         self._core.check()
         await driver.refresh()
         delivery = self._receive_now()
         if delivery is None:
             self._check_no_listener()
-            seconds = to_timeout(timeout)
             deadline = None if seconds is None else driver.time() + seconds
             delivery = await driver.run(self._core.receive(deadline), cancellable=True)
         return delivery
@@ -94,7 +99,9 @@ class MessageConsumer(BaseConsumer, Closeable):
             delivery = None if driver.is_stale else self._receive_now()
             if delivery is None:
                 async with self._receiving:
-                    delivery = await driver.run(self._core.receive(None, wait=False), cancellable=True)
+                    delivery = await driver.run(
+                        self._session._request(self._core.receive(None, wait=False)), cancellable=True
+                    )
         return None if delivery is None else self._to_message(delivery)
 
     async def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
@@ -169,15 +176,17 @@ class MessageConsumer(BaseConsumer, Closeable):
         listeners = session._listeners
         if listeners is not None and listeners.consumer is self._core and not listeners.is_within_listener:
             await listeners.wait_until_idle()
-        await self._wait_for_receive()
-        await session._driver.run(self._core.close())
+        deadline = Deadline.for_close(session._core.connection)
+        await self._wait_for_receive(deadline.early().remaining())
+        await session._driver.run(deadline.bound(self._core.close()))
         session._consumers.pop(self._core, None)
 
-    async def _wait_for_receive(self) -> None:
+    async def _wait_for_receive(self, timeout: float | None) -> None:
         """Wait for an interrupted receive in another task to return (JMS 3.1, 8.8)."""
         if self._session._exclusive.is_held_by_other:
-            async with self._receiving:
-                pass
+            with suppress(asyncio.TimeoutError):
+                await wait_for(self._receiving.acquire(), timeout)
+                self._receiving.release()
 
 
 class QueueBrowser(BaseBrowser, Closeable):
@@ -191,6 +200,7 @@ class QueueBrowser(BaseBrowser, Closeable):
             raise IllegalStateError("the browser is closed")
         driver = self._session._driver
         core = await self._session._attach_consumer(self._queue, self._selector, browsing=True)
+        assert isinstance(core, ClientBrowser)
         self._cursors.append(core)
         try:
             while not self._closed:
@@ -202,10 +212,11 @@ class QueueBrowser(BaseBrowser, Closeable):
         finally:
             if core in self._cursors:
                 self._cursors.remove(core)
-                await driver.run(core.close())
+                await driver.run(Deadline.for_close(self._session._core.connection).bound(core.close()))
 
     async def close(self) -> None:
         """Close the browser and end its iterations. Closing again has no effect."""
         self._closed = True
+        deadline = Deadline.for_close(self._session._core.connection)
         while self._cursors:
-            await self._session._driver.run(self._cursors.pop().close())
+            await self._session._driver.run(deadline.bound(self._cursors.pop().close()))

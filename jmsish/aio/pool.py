@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import copy
 import logging
 from collections.abc import Callable
 from contextlib import suppress
 
+from jmsish._api.deadline import Deadline
 from jmsish.aio.concurrency import Semaphore
 from jmsish.aio.connection import Connection, connect
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
 from jmsish.app.settings import ConnectionSettings
+from jmsish.client.errors import copy_error
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 from jmsish.events import ConnectionEvent, ConnectionInterrupted, ConnectionRestored
@@ -19,6 +20,15 @@ from jmsish.events import ConnectionEvent, ConnectionInterrupted, ConnectionRest
 _log = logging.getLogger("jmsish.app")
 
 MAX_CACHED_PRODUCERS = 32
+
+
+def _no_wait(connection: Connection) -> Deadline:
+    """Return the deadline for closing what has already failed.
+
+    Such a close needs nothing from the broker. It must not wait for callbacks either: one may be waiting to log the
+    failure, through a handler that the caller is inside.
+    """
+    return Deadline(connection._core, 0.0)
 
 
 class SharedConnection:
@@ -39,6 +49,8 @@ class SharedConnection:
 
     async def get(self) -> Connection:
         """Return an open connection. Concurrent callers share one connection attempt and its result."""
+        if self._connection is not None:
+            await self._connection._driver.catch_up()
         earlier_error, timeout = self._connect_error, self.settings.timeout
         if not await self._connecting.acquire(timeout):
             raise OperationTimeoutError(f"could not connect to {self.settings.target.url} within {timeout:g} s")
@@ -46,13 +58,15 @@ class SharedConnection:
             if self._connection is not None and not self._connection.is_closed:
                 return self._connection
             if self._connect_error is not None and self._connect_error is not earlier_error:
-                raise copy.copy(self._connect_error)
+                raise copy_error(self._connect_error)
             return await self._connect()
         finally:
             self._connecting.release()
 
     async def _connect(self) -> Connection:
-        await self._disconnect()
+        if self._connection is not None:
+            with suppress(JMSError):
+                await self._connection._close(_no_wait(self._connection))
         self._check_open()
         try:
             connection = await connect(self.settings.url, **self.settings.keywords)
@@ -125,6 +139,24 @@ class CachingSession:
         with suppress(JMSError):
             await self._producers.pop(destination).close()
 
+    async def validate(self) -> bool:
+        """Return whether the session is usable, given everything that the broker has sent. If not, close it.
+
+        The broker may have closed the connection while the process was suspended. A send would then fail with an
+        unknown outcome.
+        """
+        session = self.session
+        await session._driver.catch_up()
+        if session.is_closed:
+            deadline = _no_wait(session._connection)
+            with suppress(JMSError):
+                await session._close(deadline, callback_deadline=deadline)
+            return False
+        controller = session._core.controller
+        if controller is not None and controller.orphaned:  # it was lost while idle, so its loss concerns nobody
+            await session.rollback()
+        return True
+
     async def close(self) -> None:
         with suppress(JMSError):
             await self.session.close()
@@ -147,15 +179,13 @@ class SessionPool:
                 f"no session became free within {self._timeout:g} s (max_sessions={self._size}); nothing was sent"
             )
         pooled = self._idle.pop()
-        if pooled is not None and not pooled.session.is_closed:
-            return pooled
         try:
-            if pooled is not None:
-                await pooled.close()
+            if pooled is not None and await pooled.validate():
+                return pooled
             connection = await self._connection.get()
             return CachingSession(await connection.create_session(self._transacted))
         except BaseException:
-            self.release(None)
+            self.release(pooled)
             raise
 
     def release(self, pooled: CachingSession | None) -> None:

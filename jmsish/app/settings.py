@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from jmsish.options import ConnectionOptions, OptionKeywords, parse_url
+from jmsish.options.keywords import Password
 
 _TIMEOUTS = ("connect_timeout", "request_timeout", "send_timeout", "close_timeout")
 
@@ -15,7 +16,7 @@ class ConnectKeywords(OptionKeywords, total=False):
     """The credentials and options that ``connect`` accepts."""
 
     username: str | None
-    password: str | None
+    password: Password | None
     client_id: str | None
     ssl_context: ssl.SSLContext | None
 

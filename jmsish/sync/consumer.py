@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any, overload
 
 from jmsish._api.arguments import Duration, to_timeout
 from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
+from jmsish._api.deadline import Deadline
 from jmsish._api.listeners import check_sync_listener
 from jmsish._api.producer import ProducerSettings
+from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message
@@ -45,7 +47,8 @@ class MessageConsumer(BaseConsumer, Closeable):
         """Wait for a message and return it.
 
         Args:
-            timeout: The longest wait, in seconds. 0 acts like ``receive_no_wait``; None has no limit.
+            timeout: The longest wait, in seconds. 0 acts like ``receive_no_wait``; None has no limit. When it
+                expires, confirming that no message is in flight can take up to one second more.
 
         Returns:
             The message, or None if the timeout expires or the consumer closes meanwhile.
@@ -54,7 +57,8 @@ class MessageConsumer(BaseConsumer, Closeable):
             IllegalStateError: The consumer is already closed, or its session has a listener.
             JMSError: The connection failed.
         """
-        if timeout == 0:
+        seconds = to_timeout(timeout)
+        if seconds == 0:
             return self.receive_no_wait()
         with self._session._exclusive:
             driver = self._session._driver
@@ -65,7 +69,6 @@ class MessageConsumer(BaseConsumer, Closeable):
                     self._session._schedule_flush()
                 else:
                     self._check_no_listener()
-                    seconds = to_timeout(timeout)
                     deadline = None if seconds is None else driver.time() + seconds
                     delivery = driver.run(self._core.receive(deadline))
         return None if delivery is None else self._to_message(delivery)
@@ -84,7 +87,7 @@ class MessageConsumer(BaseConsumer, Closeable):
                 if delivery is not None:
                     self._session._schedule_flush()
                 else:
-                    delivery = driver.run(self._core.receive(None, wait=False))
+                    delivery = driver.run(self._session._request(self._core.receive(None, wait=False)))
         return None if delivery is None else self._to_message(delivery)
 
     def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
@@ -160,14 +163,14 @@ class MessageConsumer(BaseConsumer, Closeable):
         listeners = session._listeners
         if listeners is not None and listeners.consumer is self._core:
             listeners.wait_until_idle()
-        self._wait_for_receive()
-        session._driver.run(self._core.close())
+        deadline = Deadline.for_close(session._core.connection)
+        self._wait_for_receive(deadline.early().remaining())
+        session._driver.run(deadline.bound(self._core.close()))
         session._consumers.pop(self._core, None)
 
-    def _wait_for_receive(self) -> None:
+    def _wait_for_receive(self, timeout: float | None) -> None:
         """Wait for an interrupted receive in another thread to return (JMS 3.1, 8.8)."""
         if self._session._exclusive.is_held_by_other:
-            timeout = self._session._core.connection.options.close_timeout
             if self._receiving.acquire(timeout=-1 if timeout is None else min(timeout, threading.TIMEOUT_MAX)):
                 self._receiving.release()
 
@@ -183,6 +186,7 @@ class QueueBrowser(BaseBrowser, Closeable):
             raise IllegalStateError("the browser is closed")
         driver = self._session._driver
         core = self._session._attach_consumer(self._queue, self._selector, browsing=True)
+        assert isinstance(core, ClientBrowser)
         self._cursors.append(core)
         try:
             while not self._closed:
@@ -199,11 +203,12 @@ class QueueBrowser(BaseBrowser, Closeable):
         finally:
             if core in self._cursors:
                 self._cursors.remove(core)
-                driver.run(core.close())
+                driver.run(Deadline.for_close(self._session._core.connection).bound(core.close()))
 
     @signal_safe
     def close(self) -> None:
         """Close the browser and end its iterations. Closing again has no effect."""
         self._closed = True
+        deadline = Deadline.for_close(self._session._core.connection)
         while self._cursors:
-            self._session._driver.run(self._cursors.pop().close())
+            self._session._driver.run(deadline.bound(self._cursors.pop().close()))
