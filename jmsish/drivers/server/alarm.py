@@ -19,15 +19,20 @@ _MAX_WAIT = 86400.0
 class Alarm:
     """Calls a weakly held bound method at a deadline, in a daemon thread started on first use.
 
+    If that thread dies, it passes the exception to ``on_death``, another weakly held method.
+
     The callback runs with no lock held, so ``set`` is safe under any lock. Methods use ``with self._lock`` rather than
     ``with self._changed``, because a ``KeyboardInterrupt`` inside ``Condition.__enter__`` could leave the lock held.
     """
 
-    def __init__(self, callback: Callable[[], None], name: str) -> None:
+    def __init__(
+        self, callback: Callable[[], None], name: str, on_death: Callable[[BaseException], None] | None = None
+    ) -> None:
         # The deadline, in time.monotonic seconds. Only the alarm's owner moves it earlier, so the owner may read it
         # without the lock.
         self.at = float("inf")
         self._callback = weakref.WeakMethod(callback)
+        self._on_death = None if on_death is None else weakref.WeakMethod(on_death)
         self._name = name
         # Re-entrant, because garbage collection may run the owner's finalizer, which calls `stop`, in a thread that
         # already holds this lock.
@@ -90,6 +95,15 @@ class Alarm:
             thread.join(timeout)
 
     def _run(self) -> None:
+        try:
+            self._loop()
+        except BaseException as error:
+            on_death = None if self._on_death is None else self._on_death()
+            if on_death is None:
+                raise
+            on_death(error)
+
+    def _loop(self) -> None:
         while self._wait():
             callback = self._callback()
             if callback is None:

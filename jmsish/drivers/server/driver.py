@@ -43,7 +43,7 @@ from jmsish.drivers.server.worker_pool import BlockingTasks
 from jmsish.drivers.threads import log_exception
 from jmsish.drivers.transports.base import Outlet, wake_all
 from jmsish.drivers.transports.pipe import PipeEnd
-from jmsish.errors import ConnectionLostError, IllegalStateError
+from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -71,7 +71,7 @@ class BrokerDriver:
         self._stepped: SteppedClock | None = as_stepped_clock(clock)
         self._deadlines = DeadlineHeap()
         self._deadline: float | None = None
-        self._alarm = Alarm(self._on_alarm, f"jmsish-broker-{name}-time")
+        self._alarm = Alarm(self._on_alarm, f"jmsish-broker-{name}-time", self.fail)
         self.name = name
         self._broker = broker
         self._lock = threading.Lock()
@@ -85,6 +85,10 @@ class BrokerDriver:
         """Wakes the thread that calls ``process_backlog``. Thread-safe."""
         self.io_pending: Callable[[], bool] = lambda: False
         """Reports whether the I/O thread has other work waiting."""
+        self.failure: str | None = None
+        """Why the broker stopped by itself, or None."""
+        self.on_failure: Callable[[], None] = lambda: None
+        """Called once ``failure`` is set, in the thread that failed. It must not block."""
         self._stopped = False
         self._disowned = False
         self.tasks = BlockingTasks(name, self.call)
@@ -553,6 +557,14 @@ class BrokerDriver:
         self.tasks.stop()
         self._alarm.stop()
         self._alarm.join(timeout=5)
+
+    def fail(self, error: BaseException) -> None:
+        """Stop the broker because one of its threads cannot continue, so that nobody waits for that thread."""
+        if self.failure is None:
+            self.failure = str(error) if isinstance(error, JMSError) else f"one of its threads failed with {error!r}"
+            log_exception(_log, "the broker %r stops: %s", self.name, self.failure)
+            self.on_failure()
+            self.stop()
 
     def disown(self) -> None:
         """Disable the broker in a forked child, where its state may be inconsistent.

@@ -398,6 +398,15 @@ class SocketReactor:
 
     def _run(self) -> None:
         self._ident = threading.get_ident()
+        try:
+            self._loop()
+        except BaseException as error:
+            self._stop_at = 0.0
+            self.driver.fail(error)
+        finally:
+            self._close_all()
+
+    def _loop(self) -> None:
         self._selector.watch(self._wakeup, selectors.EVENT_READ, pending=False)
         while self._stop_at is None or (self._outlets and monotonic() < self._stop_at):
             try:
@@ -406,7 +415,6 @@ class SocketReactor:
                 # Probably from an application's clock or log handler. Retry after a pause.
                 self._backlog_delay = _ERROR_PAUSE
                 log_exception(_log, "internal error in the I/O thread of broker %r", self.driver.name)
-        self._close_all()
 
     def _run_once(self) -> None:
         timeout = self._timeout()
