@@ -14,7 +14,7 @@ API = "reference/api/"
 INDEX = Path(__file__).parent / API / "index.md"
 TYPE_NAMES = set(re.findall(r"`(\w+)`", "".join(re.findall(r"^\| [^|]+", INDEX.read_text("utf-8"), re.MULTILINE))))
 """The names in the first column of the table on the API index page."""
-CLASS_NAME = re.compile(r"(jmsish\.[\w.]*)?[A-Z]\w*[a-z]\w*")
+LINKED_NAME = re.compile(r"(jmsish\.[\w.]*)?([A-Z]\w*[a-z]\w*|connect)")
 
 
 def prepare_references(app, doctree):
@@ -27,7 +27,7 @@ def prepare_references(app, doctree):
     for node in list(doctree.findall(nodes.literal)):
         name = node.astext()
         is_text = not isinstance(node.parent, pending_xref | nodes.reference | desc_signature)
-        if is_text and CLASS_NAME.fullmatch(name) and not hasattr(builtins, name):
+        if is_text and LINKED_NAME.fullmatch(name) and not hasattr(builtins, name):
             attributes = {"refdomain": "py", "reftype": "obj", "reftarget": name, "refdoc": app.env.docname}
             node.replace_self(pending_xref("", node.deepcopy(), **attributes))
 
