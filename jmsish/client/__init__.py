@@ -10,6 +10,8 @@ Read `operations` first, then follow the ownership::
         ClientSession              runs recover, commit, rollback and close
             ClientProducer         sends; the session's `SendTracker` reports each outcome
             ClientConsumer         prefetches; the session's `DeliveryTracker` settles each delivered message
+                Requeue                or a vendor's subclass: the link's redelivery algorithm
+            ClientBrowser          a consumer that gets copies
             TransactionController  declares and discharges
 
 Methods named `on_...` handle an engine event or a connection loss, and never wait. `jmsish.profiles` lists the

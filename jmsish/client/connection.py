@@ -11,6 +11,7 @@ from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake, links
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.early_delivery import seconds_early
 from jmsish.client.errors import (
     as_connection_lost,
     copy_error,
@@ -31,12 +32,14 @@ from jmsish.client.operations import (
     fail,
 )
 from jmsish.client.recovery import ConnectionRecovery, ConnectRequest
+from jmsish.client.redelivery import is_taken_back
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import SubscriptionRegistry
 from jmsish.client.telemetry import Telemetry
 from jmsish.client.temporary import TemporaryDestinations
 from jmsish.client.trace import DeliveryTrace
 from jmsish.client.transaction import no_coordinator_error
+from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.cbs import CbsClient
 from jmsish.codec.conditions import EngineStateError, PeerLimitError
 from jmsish.codec.performatives import Open
@@ -55,6 +58,7 @@ from jmsish.errors import (
     ResourceAllocationError,
 )
 from jmsish.events import ConnectionEvent, ConnectionInterrupted, TemporaryDestinationRenamed
+from jmsish.message import Message
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionOptions, ConnectionTarget
 from jmsish.profiles import UNKNOWN, Profile
@@ -144,6 +148,7 @@ class ClientConnection:
         """
         self._current_events: list[tuple[Any, ...]] = []
         self._name_counter = 0
+        self._warned_of_early_delivery = False
 
     @property
     def unconfirmed_sends(self) -> int:
@@ -221,8 +226,12 @@ class ClientConnection:
     def wall_milliseconds(self) -> int:
         return int(self.clock() * 1000)
 
-    def request_deadline(self) -> float | None:
-        return self._real_time_deadline(self.options.request_timeout)
+    def request_deadline(self, at_most: float | None = None) -> float | None:
+        """Return when a request times out. `at_most` shortens `request_timeout` to that many seconds."""
+        timeout = self.options.request_timeout
+        if at_most is not None and (timeout is None or at_most < timeout):
+            timeout = at_most
+        return self._real_time_deadline(timeout)
 
     def close_deadline(self) -> float | None:
         return self._real_time_deadline(self.options.close_timeout)
@@ -330,7 +339,12 @@ class ClientConnection:
     def _on_disposition(self, event: events.Event) -> None:
         _, session, deliveries, state, settled, from_sender = event
         outcome = state.outcome if isinstance(state, TransactionalState) else state
-        if from_sender or (outcome is None and not settled):
+        if from_sender:
+            for delivery in deliveries:
+                if not delivery.settled and is_taken_back(delivery):
+                    delivery.link.context.on_taken_back(delivery)
+            return
+        if outcome is None and not settled:
             return
         for delivery in deliveries:
             if delivery.settled:
@@ -362,6 +376,16 @@ class ClientConnection:
             self.calls.append((self.exception_listener, (error,)))
         elif warning is None:
             _log.warning("%r (the connection has no exception listener)", error)
+
+    def check_delivery_time(self, message: Message, destination: Destination) -> None:
+        """Warn, once per connection, if a message has arrived before its delivery time."""
+        remedy = vendor_of(self.profile).delay_remedy
+        if self._warned_of_early_delivery or remedy is None:
+            return
+        if (seconds := seconds_early(message, self.wall_milliseconds())) is not None:
+            self._warned_of_early_delivery = True
+            text = "a message on %s arrived %.0f s before its delivery time, unless the clocks differ: %s"
+            _log.warning(text, destination, seconds, remedy)
 
     @property
     def _has_waiting_call(self) -> bool:

@@ -8,7 +8,7 @@ not hold messages that its sibling is waiting for. A sibling's credit window (th
 in flight) starts at one, doubles whenever the application empties the buffer, and returns to one when unread messages
 are released.
 
-To *requeue* is to drain the link and then return messages to the broker; see `ClientSession.requeue`.
+To *requeue* is to drain the link and then return messages to the broker; see `ClientSession.requeue` and `redelivery`.
 """
 
 from __future__ import annotations
@@ -24,13 +24,15 @@ from jmsish.client.errors import copy_error, error_from_peer, typed_error
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
+from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
-from jmsish.client.vendors import activemq, rabbitmq, servicebus
+from jmsish.client.vendors import vendor_of
+from jmsish.client.vendors.rabbitmq_streams import StreamPosition
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import Reader, delivery_count_of, split_header
-from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError
+from jmsish.codec.states import RELEASED, AmqpError
 from jmsish.codec.termini import Target
 from jmsish.destination import Destination, wire_name
 from jmsish.engine.delivery import Delivery
@@ -45,8 +47,8 @@ from jmsish.errors import (
 )
 from jmsish.events import DeliveriesLost, LinkReattached
 from jmsish.modes import AcknowledgeMode
-from jmsish.profiles.profile import BROWSING, DURABLE, SELECTORS, SHARED, TOPIC_CONSUMERS
-from jmsish.types import Described, Int, Symbol
+from jmsish.profiles.profile import DURABLE, SELECTORS, SHARED, TOPIC_CONSUMERS
+from jmsish.types import Int, Symbol
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
@@ -54,21 +56,15 @@ if TYPE_CHECKING:
 ReadBody = Callable[[Delivery], object]
 """A function that reads a message's body before the message counts as delivered, and raises if its type is wrong."""
 
-ACKS_PER_PREFETCHED_MESSAGE = 4
-"""Acknowledgements needed to raise a consumer's prefetch by one, on a broker that counts releases as failures.
-
-On such a broker (RabbitMQ 4), an unread message could reach its delivery limit just by being prefetched and released by
-a series of short-lived consumers. Prefetch therefore starts at zero and grows as messages are acknowledged. A consumer
-that releases an unread message has then consumed at least four fifths of the messages that were ahead of it, so the
-message reaches the head of the queue after only a few releases.
-"""
+FINAL_POLL_SECONDS = 1.0
+"""How long a receive whose timeout has passed waits for the broker to confirm that no message is in flight."""
 
 _MODES_WITHOUT_ACKNOWLEDGE = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE)
 _DEFAULT_PRIORITY = 4
 
 
 class ClientConsumer:
-    """A consumer or queue browser in a session."""
+    """A consumer in a session."""
 
     def __init__(
         self,
@@ -76,7 +72,6 @@ class ClientConsumer:
         destination: Destination,
         *,
         prefetch: int,
-        browsing: bool = False,
         selector: str | None = None,
         no_local: bool = False,
         priority: int = 0,
@@ -84,7 +79,8 @@ class ClientConsumer:
     ) -> None:
         connection = session.connection
         self.session = session
-        self.browsing = browsing
+        self.browsing = False
+        """Whether this is a `ClientBrowser`."""
         self.selector = selector
         self.no_local = no_local
         self.priority = priority
@@ -97,6 +93,8 @@ class ClientConsumer:
         """Whether a receive that does not wait asks the broker if the buffer is empty, which takes a round trip."""
 
         self.link: Link | None = None
+        self._prepared_link: Link | None = None
+        """The link for which `redelivery` was chosen. A newer one gets no credit until its attach has been handled."""
         self.attached: Future[None] = StepFuture()
         self.detached: Future[None] = StepFuture()
         self.restoring = False
@@ -115,17 +113,21 @@ class ClientConsumer:
         self.reader = Reader()
         self.prefetch = prefetch
         self.drain = LinkDrain(connection)
-        self.redelivers_locally = False
-        """The buffer is kept until the consumer closes, and failed messages go back into it; see `vendors.activemq`."""
+        self.redelivery = Requeue(self)
+        """The redelivery algorithm, which is chosen when the link attaches."""
+        self.reads_stream = False
+        """Whether the queue is known to be a stream, where every consumer gets every message."""
+        self.stream_position: StreamPosition | None = session.stream_positions.pop(destination, None)
+        """Where the next link resumes if the queue is a stream."""
         self._budget = ByteBudget(connection.options.prefetch_bytes, prefetch)
-        self._sorts_by_priority = connection.options.local_priority and not browsing
+        self._sorts_by_priority = connection.options.local_priority
         self._sibling_window = 1
         self._has_demand = False
         """Whether a receive has found the buffer empty. A sibling or a consumer without prefetch then gets credit."""
         self.waiter: Future[None] | None = None
         self.listening = False
 
-        self._delivered_count = 0
+        self.delivered_count = 0
         self.unsettled = 0
         """The number of messages given to the application but not yet settled.
 
@@ -134,10 +136,6 @@ class ClientConsumer:
         self.in_transaction = False
         self.failure_streak: tuple[int, int] | None = None
         """The hash of the message that the listener last failed on, and the number of consecutive failures."""
-        self._returned: rabbitmq.FailureCounter | None = None
-        """Failure counts of messages returned to RabbitMQ. If one arrives again, it goes first in the buffer."""
-        self._browsed: set[int] | None = set() if browsing and connection.failover is not None else None
-        """Hashes of browsed messages, which the browser skips when it starts again after a reconnect."""
 
         self.closing = self.closed = False
         self.failure: JMSError | None = None
@@ -179,7 +177,7 @@ class ClientConsumer:
     @property
     def keeps_unread(self) -> bool:
         """Whether a requeue must leave the buffer as it is."""
-        return self.link_replaced or (self.redelivers_locally and not self.closing)
+        return self.link_replaced or (self.redelivery.keeps_buffer and not self.closing)
 
     def check(self) -> None:
         """Raise if the consumer is closed or has failed."""
@@ -197,11 +195,8 @@ class ClientConsumer:
             raise InvalidDestinationError(f"{subscription} requires a topic, not {destination}")
         if self._is_durable and destination.is_temporary:
             raise InvalidDestinationError(f"{subscription} cannot use the temporary topic {destination}")
-        if self.browsing and destination.is_topic:
-            raise InvalidDestinationError(f"a browser requires a queue, not {destination}")
         self.session.connection.temporary.check_consumable(destination)
         for feature, is_needed in (
-            (BROWSING, self.browsing),
             (SELECTORS, self.selector is not None or self.no_local),
             (SHARED, subscription is not None and subscription.shared),
             (DURABLE, self._is_durable),
@@ -224,11 +219,7 @@ class ClientConsumer:
             if subscription.shared and not connection.offers(links.SHARED_SUBSCRIPTIONS):
                 # The broker did not offer this on the connection, but may still offer it on the link.
                 capabilities = (links.SHARED_SUBSCRIPTIONS,)
-        filters = links.jms_filters(self.selector, self.no_local)
-        if profile.name == "rabbitmq" and options.rabbitmq_stream_offset != "next":
-            filters[rabbitmq.STREAM_OFFSET_FILTER] = Described(
-                rabbitmq.STREAM_OFFSET_FILTER, options.rabbitmq_stream_offset
-            )
+        filters = links.jms_filters(self.selector, self.no_local) | vendor_of(profile).source_filters(self)
         presettled = self.browsing or self.session.mode is AcknowledgeMode.NONE
         source = links.consumer_source(
             profile,
@@ -263,10 +254,18 @@ class ClientConsumer:
             fail(self.attached, UnsupportedFeatureError(problem, scope="link"))
             return
         complete(self.attached)
-        if not self.browsing:
-            link.stream_threshold = self.session.connection.options.stream_threshold or 0
-            self.redelivers_locally = activemq.needs_local_redelivery(self.session.connection, link)
+        self._prepare_link(link)
         self.replenish()
+
+    def _prepare_link(self, link: Link) -> None:
+        connection = self.session.connection
+        vendor = vendor_of(connection.profile)
+        link.stream_threshold = connection.options.stream_threshold or 0
+        self._prepared_link = link
+        self.reads_stream = vendor.is_stream(link)
+        redelivery = vendor.redelivery(self)
+        if type(redelivery) is not type(self.redelivery):  # Otherwise keep what it has learnt on earlier links.
+            self.redelivery = redelivery
 
     def cancel_attach(self) -> Procedure[None]:
         """Clean up after the call that was creating the consumer failed or was cancelled."""
@@ -294,7 +293,7 @@ class ClientConsumer:
         if link is None or self.drain.future is not None or link.credit <= max(self.prefetch, 1):
             return
         try:
-            yield from self._drain_once()
+            yield from self.drain_once()
         finally:
             self.replenish()
 
@@ -305,18 +304,12 @@ class ClientConsumer:
         prefetch = self.prefetch
         if prefetch > self._budget.max_messages:  # Faster than min(), and this runs for every message.
             prefetch = self._budget.max_messages
-        if self.browsing:
-            return prefetch or 1
         session = self.session
-        connection = session.connection
-        if not connection.was_started:
+        if not session.connection.was_started or self.link is not self._prepared_link:
             return 0
-        has_sibling = session.shared_sources and session.has_sibling(self)
-        if connection.profile.counts_releases and session.mode is not AcknowledgeMode.NONE:
-            prefetch = min(prefetch, (self._delivered_count - self.unsettled) // ACKS_PER_PREFETCHED_MESSAGE)
-            if has_sibling:
-                prefetch = 0
-        if prefetch <= 0 or (has_sibling and self.redelivers_locally):  # It could not hand unread messages over.
+        has_sibling = session.has_sibling(self) if session.shared_sources else False
+        prefetch = self.redelivery.limit_prefetch(prefetch, has_sibling)
+        if prefetch <= 0:
             return 1 if self._has_demand or (self.listening and session.dispatching is not self) else 0
         if has_sibling:
             return min(self._sibling_window, prefetch) if self._has_demand or self.listening else 0
@@ -338,6 +331,8 @@ class ClientConsumer:
         free = window - outstanding
         if free > 0 and free >= window >> 2:
             link.flow(window - len(self.buffer))
+            if self.session.shared_sources:
+                self.session.note_prefetching(self)
         elif link.current is not None and link.drain and link.remote_credit == 0 and self.drain.future is None:
             link.flow(1)  # Artemis can respond to a drain mid-delivery, and sends the rest only for new credit.
 
@@ -362,10 +357,11 @@ class ClientConsumer:
             self.session.deliveries.discard_body(arriving)
         return self.start_drain()
 
-    def _drain_once(self) -> Procedure[None]:
+    def drain_once(self, deadline: float | None = None) -> Procedure[None]:
+        """Fetch what the broker has for the current credit. Wait until `deadline`, or for `request_timeout`."""
         future = self.start_drain()
         try:
-            yield from self.drain.wait(future, self.session.connection.request_deadline())
+            yield from self.drain.wait(future, deadline or self.session.connection.request_deadline())
         finally:
             self.drain.end()
 
@@ -377,8 +373,8 @@ class ClientConsumer:
         if self.closed and self.drain.future is None:
             self.session.deliveries.send_outcome(delivery, RELEASED)
             return
-        if self._returned is not None and (failures := self._returned.pop(delivery.payload)):
-            self._buffer_redelivery(delivery, failures)
+        if self.redelivery.inspects_arrivals and self.redelivery.on_arrival(delivery):
+            pass
         elif self._sorts_by_priority and self.buffer:
             _insert_by_priority(self.buffer, delivery)
         else:
@@ -425,6 +421,23 @@ class ClientConsumer:
         self.drain.update(self.link)
         self.session.connection.needs_credit.add(self)  # The delivery may have used the only credit.
 
+    def on_taken_back(self, delivery: Delivery) -> None:
+        """Handle a delivery that the broker has requeued without waiting for our outcome, as after a timeout.
+
+        An unread message is dropped. The application may be processing any other, so it is told.
+        """
+        connection = self.session.connection
+        if delivery in self.buffer:
+            self.buffer.remove(delivery)
+            self.session.deliveries.send_outcome(delivery, RELEASED)
+            connection.needs_credit.add(self)
+        elif not (self.browsing or self.failure):
+            text = (
+                f"the broker took back a message on {self.destination} before it was acknowledged, and will deliver it "
+                "again: acknowledge sooner, or increase the broker's consumer timeout"
+            )
+            connection.report(JMSError(text, scope="delivery"), warning=text)
+
     def on_oversize(self, delivery: Delivery) -> None:
         """End the link because the broker ignored its size limit (Part 2, 2.7.3).
 
@@ -449,7 +462,7 @@ class ClientConsumer:
         while buffer:
             delivery = buffer.popleft()
             if self.session.deliveries.decode_or_discard(self, delivery):
-                self._delivered_count += 1
+                self.delivered_count += 1
                 if not buffer:
                     self._sibling_window = min(self._sibling_window * 2, self.prefetch or 1)
                 return delivery
@@ -477,7 +490,7 @@ class ClientConsumer:
             except BaseException:
                 # JMSConsumer.receiveBody: in the automatic modes the message stays unread; otherwise it is delivered.
                 if self.session.mode in _MODES_WITHOUT_ACKNOWLEDGE:
-                    self._delivered_count -= 1
+                    self.delivered_count -= 1
                     self.buffer.appendleft(delivery)
                 else:
                     self.session.deliveries.on_delivered(self, delivery)
@@ -505,6 +518,7 @@ class ClientConsumer:
             return None
         self.check()
         session.end_streamed_body()
+        has_timed_out = False
         while True:
             if self.closing or not ((wait and session.is_ready) or (yield from self._wait_ready(deadline, wait))):
                 return None
@@ -518,13 +532,13 @@ class ClientConsumer:
                 if self.buffer or self.closing:
                     continue
                 if not wait:
-                    return (yield from self._poll(read))
+                    return (yield from (self._poll_briefly(read) if has_timed_out else self._poll(read)))
             elif not wait:
                 return None
             if not (yield from self._wait_for_delivery(deadline)):
                 if connection.offline:
                     return None
-                wait = False  # The timeout has passed, but poll once, because a message may be in flight.
+                wait, has_timed_out = False, True  # Poll once more, because a message may be in flight.
             if self.failure is not None:
                 raise copy_error(self.failure)
 
@@ -577,12 +591,19 @@ class ClientConsumer:
 
     def _release_idle_siblings(self) -> Procedure[None]:
         """Requeue the messages that idle siblings have prefetched, so that this consumer can get them."""
-        siblings = self.session.siblings(self)
-        idle = [other for other in siblings if other.buffer and not (other.listening or other.redelivers_locally)]
+        siblings = (other for other in self.session.siblings(self) if other.buffer)
+        idle = [other for other in siblings if not (other.listening or other.redelivery.keeps_buffer)]
         if idle:
             yield from self.session.requeue(idle, self.session.connection.request_deadline())
 
-    def _poll(self, read: ReadBody | None) -> Procedure[Delivery | None]:
+    def _poll_briefly(self, read: ReadBody | None) -> Procedure[Delivery | None]:
+        """Poll, but return None if the broker is slow to respond. A message that arrives later is buffered."""
+        try:
+            return (yield from self._poll(read, self.session.connection.request_deadline(FINAL_POLL_SECONDS)))
+        except OperationTimeoutError:
+            return None
+
+    def _poll(self, read: ReadBody | None, deadline: float | None = None) -> Procedure[Delivery | None]:
         """Return a message if the broker has one now, otherwise None.
 
         Draining the link makes the broker send what it has. The drain is repeated if every message that arrived had to
@@ -596,9 +617,9 @@ class ClientConsumer:
                 self._has_demand = False
                 may_be_stale = self.drain.used_all_credit and connection.profile.answers_drains_late
                 self.drain.used_all_credit = False
-                yield from self._drain_once()
+                yield from self.drain_once(deadline)
                 if self.link_replaced and not self.closing:
-                    yield from connection.wait_online(waiter=self.reconnect_waiter)
+                    yield from connection.wait_online(deadline, self.reconnect_waiter)
                     self.link_replaced = False
                     continue
                 if self.closing or not connection.started:
@@ -617,43 +638,9 @@ class ClientConsumer:
         finally:
             self.replenish()
 
-    def browse(self) -> Procedure[Delivery | None]:
-        """Return a browser's next message, or None at the end of the queue. This also works on a stopped connection.
-
-        A link failure is raised, so that a partial listing is not mistaken for the whole queue.
-        """
-        self.session.check()
-        while not self.closed:
-            self.check()
-            delivery = self._deliver_next()
-            if delivery is not None:
-                if self._mark_browsed(delivery):
-                    return delivery
-                continue
-            try:
-                yield from self.session.connection.wait_online(waiter=self.reconnect_waiter)
-            except IllegalStateError:
-                if not self.closing:
-                    raise
-                break
-            self.replenish()
-            yield from self._drain_once()
-            if not (self.buffer or self.link_replaced or self.failure is not None):
-                break
-        return None
-
-    def _mark_browsed(self, delivery: Delivery) -> bool:
-        """Remember a browsed message, and return whether it is new."""
-        if self._browsed is None:
-            return True
-        key = _message_hash(delivery)
-        is_new = key not in self._browsed
-        self._browsed.add(key)
-        return is_new
-
     def set_listening(self, listening: bool) -> None:
         self.listening = listening
-        self.session.update_is_listening()
+        self.session.on_listening_changed(self)
         self._sibling_window = 1
         self.replenish()
         self.session.schedule_listener(self)
@@ -662,7 +649,7 @@ class ClientConsumer:
 
     def count_listener_failure(self, delivery: Delivery) -> int:
         """Record a listener failure, and return how many times in a row this message has failed."""
-        key = _message_hash(delivery)
+        key = message_hash(delivery)
         last_key, count = self.failure_streak or (key, 0)
         count = count + 1 if key == last_key else 1
         self.failure_streak = (key, count)
@@ -670,43 +657,21 @@ class ClientConsumer:
 
     def can_buffer_again(self, delivery: Delivery) -> bool:
         """Return whether a delivered message can go back into the buffer. A streamed body cannot be read twice."""
-        return not self.closing and delivery.link is self.link and delivery.stream is None
+        is_ours = delivery.link is self.link and not is_taken_back(delivery)
+        return is_ours and not self.closing and delivery.stream is None
 
     def buffer_again(self, delivery: Delivery) -> None:
         """Put a failed, unsettled message at the front of the buffer, with a higher delivery count."""
         self.unsettled -= 1
         try:
-            self._buffer_redelivery(delivery, delivery_count_of(delivery.payload) + 1)
+            self.buffer_first(delivery, delivery_count_of(delivery.payload) + 1)
         except DecodeError:  # Received with `include_unreadable`.
             self.buffer.appendleft(delivery)
         self.session.schedule_listener(self)
 
-    def redeliver_keeping_buffer(self, delivery: Delivery, failed_alone: bool) -> Procedure[None]:
-        """Redeliver a failed message without releasing the unread ones, which RabbitMQ 4 would count as failures.
-
-        `failed_alone` means that it is the only message being redelivered. It then goes back to the broker, so that the
-        queue's delivery limit and dead-lettering apply. If several failed together, they go back into the local buffer
-        instead: one bad message would otherwise take the good ones over the delivery limit with it.
-        """
-        self._delivered_count -= 1
-        link, tracker = delivery.link, self.session.deliveries
-        if not self.can_buffer_again(delivery):
-            tracker.settle(delivery, MODIFIED_FAILED)
-        elif not failed_alone or rabbitmq.is_from_stream(delivery.payload):
-            self.buffer_again(delivery)
-        else:
-            self._returned = self._returned or rabbitmq.FailureCounter()
-            self._returned.record(delivery.payload)
-            tracker.settle(delivery, MODIFIED_FAILED)
-            if self.buffer or link.credit:
-                link.flow(link.credit + 1)  # Fetch it again before any later message is delivered.
-                try:
-                    yield from self._drain_once()
-                finally:
-                    self.replenish()
-
-    def _buffer_redelivery(self, delivery: Delivery, failures: int) -> None:
-        delivery.payload = rabbitmq.with_delivery_count(delivery.payload, failures)
+    def buffer_first(self, delivery: Delivery, failures: int) -> None:
+        """Put a message at the front of the buffer, with `failures` as the delivery count in its header."""
+        delivery.payload = with_delivery_count(delivery.payload, failures)
         self.buffer.appendleft(delivery)
 
     def take_unread(self) -> list[Delivery]:
@@ -754,8 +719,8 @@ class ClientConsumer:
         if was_refused and is_bad_filter and self.selector is not None:
             return typed_error(InvalidSelectorError, self.label, error, "link")
         hint = redirect_hint(error)
-        if was_refused and self.session.connection.profile.name == "servicebus":
-            hint += servicebus.session_hint(error)
+        if was_refused:
+            hint += vendor_of(self.session.connection.profile).refusal_hint(error)
         return error_from_peer(self.label, error, "link", hint=hint)
 
     def _reattach(self) -> None:
@@ -776,11 +741,12 @@ class ClientConsumer:
     def on_interrupted(self, interruption: Interrupted) -> None:
         """Drop the link and its deliveries before a reconnect."""
         self._drop_unread()
-        self.link = None
+        self.link = self._prepared_link = None
         self._reattach_policy.forget_redirects()
         self.link_replaced = True
         self._sibling_window = 1
-        self.unsettled = self._delivered_count = 0
+        self.unsettled = self.delivered_count = 0
+        self.redelivery.on_interrupted()
         self.in_transaction = False
         if self.restoring:
             fail(self.attached, interruption)
@@ -839,12 +805,6 @@ class ClientConsumer:
         if self.link is not None and not self.link.attached and self.failure is None:
             yield from self.session.wait_detached(self)
 
-    def close_nowait(self) -> None:
-        """Close without waiting for the broker. This suits a browser, which has nothing to release."""
-        if not self.closed:
-            self.session.remove_consumer(self)
-            self._abandon()
-
     def _abandon(self) -> None:
         self.closing = self.closed = self.reconnect_waiter.closed = True
         self.detach()
@@ -871,10 +831,10 @@ class ClientConsumer:
     def _prevent_partial_commit(self, reason: JMSError) -> None:
         """Make the commit fail if the broker forgets this link's part of the transaction now that it has ended.
 
-        ActiveMQ Classic does. It would commit the sends and redeliver the received messages.
+        Such a broker would commit the sends and redeliver the received messages.
         """
-        controller = self.session.controller
-        if self.in_transaction and controller is not None and self.session.connection.profile.name == "activemq":
+        controller, vendor = self.session.controller, vendor_of(self.session.connection.profile)
+        if self.in_transaction and controller is not None and vendor.forgets_detached_links:
             controller.set_rollback_only(reason)
 
 
@@ -887,10 +847,16 @@ def _insert_by_priority(buffer: deque[Delivery], delivery: Delivery) -> None:
 
 
 def _priority(delivery: Delivery) -> int:
-    header = split_header(delivery.payload)[0]
+    try:
+        header = split_header(delivery.payload)[0]
+    except DecodeError:  # It is reported when the message reaches the front of the buffer.
+        return _DEFAULT_PRIORITY
     return _DEFAULT_PRIORITY if header is None else header.priority
 
 
-def _message_hash(delivery: Delivery) -> int:
+def message_hash(delivery: Delivery) -> int:
     """Hash the message without its header, which changes on redelivery."""
-    return hash(delivery.payload[split_header(delivery.payload)[1] :])
+    try:
+        return hash(delivery.payload[split_header(delivery.payload)[1] :])
+    except DecodeError:  # Received with `include_unreadable`.
+        return hash(delivery.payload)

@@ -6,20 +6,19 @@ The acknowledge mode decides when a message is accepted:
     DUPS_OK      in batches, after a pause, and on recover or close
     CLIENT       when the application acknowledges any message of the session
     INDIVIDUAL   when the application acknowledges that message
-    TRANSACTED   on delivery, as part of the transaction; on ActiveMQ Classic, at the commit
+    TRANSACTED   on delivery, as part of the transaction; at the commit if the redelivery algorithm needs that
     NONE         never, because the broker sends it pre-settled
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
 from jmsish.client.drain import allows_early_settlement
 from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.client.streams import StreamedBody, StreamedMessage
-from jmsish.client.vendors import rabbitmq, servicebus
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import (
@@ -36,6 +35,7 @@ from jmsish.codec.states import (
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, MessageFormatError
 from jmsish.message import BytesMessage, decode_message
+from jmsish.message.fields import DELIVERY_TIME
 from jmsish.modes import AcknowledgeMode
 from jmsish.profiles.profile import MODIFIED
 
@@ -74,8 +74,6 @@ class DeliveryTracker:
         profile = session.connection.profile
         self.session = session
         self._lacks_modified = not profile.has(MODIFIED)
-        self._is_rabbitmq = profile.name == "rabbitmq"
-        self._is_servicebus = profile.name == "servicebus"
         self.delivered: dict[int, Delivery] = {}
         """Deliveries that await the application's acknowledgement, by delivery ID."""
         self.lazy: list[Delivery] = []
@@ -126,10 +124,10 @@ class DeliveryTracker:
             if limit is not None and header.delivery_count > limit and not consumer.browsing:
                 self._discard(consumer, delivery, _REDELIVERY_OUTCOMES[connection.options.redelivery_outcome])
                 return False
-            if self._is_rabbitmq and not header.delivery_count and rabbitmq.was_acquired_before(delivery.payload):
-                # RabbitMQ has sent this message before, so flag it as redelivered. Do so only after the
-                # `max_redeliveries` check, because the earlier consumer may only have prefetched it.
-                received, _ = self._decode(delivery, rabbitmq.with_delivery_count(delivery.payload, 1))
+            redelivery = consumer.redelivery
+            # This follows the `max_redeliveries` check, so that a redelivery flag that it adds is not a failure.
+            if redelivery.inspects_messages and (payload := redelivery.on_message(delivery, received)):
+                received, _ = self._decode(delivery, payload)
             delivery.context = decode_message(received, consumer.destination, connection.prefixes, now)
         except (DecodeError, MessageFormatError) as error:
             if consumer.include_unreadable and delivery.stream is None:
@@ -140,6 +138,8 @@ class DeliveryTracker:
             return False
         if not connection.options.validate_property_names:
             delivery.context.validate_property_names = False
+        if DELIVERY_TIME in received.prefix.annotations and not consumer.browsing:
+            connection.check_delivery_time(delivery.context, consumer.destination)
         return True
 
     def _discard(self, consumer: ClientConsumer, delivery: Delivery, outcome: DeliveryState) -> None:
@@ -184,9 +184,10 @@ class DeliveryTracker:
         elif stream is not None and mode in _AUTOMATIC_MODES:
             consumer.unsettled += 1  # Settled when the body has been read.
         elif mode is _AUTO:
-            if self._is_servicebus:
-                self._report_expired_lock(delivery)
-            session.engine_session.disposition(delivery, ACCEPTED, True)
+            if consumer.redelivery.converts_outcomes:
+                self.send_outcome(delivery, ACCEPTED)
+            else:
+                session.engine_session.disposition(delivery, ACCEPTED, True)
         else:
             consumer.unsettled += 1
             if mode is _DUPS_OK:
@@ -209,7 +210,7 @@ class DeliveryTracker:
             self.delivered[delivery.id] = delivery
             consumer.unsettled += 1
             return
-        if consumer.redelivers_locally:  # `accept_at_commit` sends the outcome.
+        if consumer.redelivery.accepts_at_commit:  # `accept_at_commit` sends the outcome.
             self.delivered[delivery.id] = delivery
             consumer.unsettled += 1
         elif delivery.complete or allows_early_settlement(self.session.connection):
@@ -255,23 +256,13 @@ class DeliveryTracker:
             return
         if self._lacks_modified and isinstance(outcome, Modified):
             outcome = Rejected(None) if outcome.undeliverable_here else RELEASED
-        if self._is_servicebus:
-            outcome = servicebus.convert_outcome(outcome)
-            if outcome is ACCEPTED:
-                self._report_expired_lock(delivery)
+        redelivery = delivery.link.context.redelivery
+        if redelivery.converts_outcomes:
+            outcome = redelivery.convert_outcome(delivery, outcome)
         if delivery.complete or allows_early_settlement(self.session.connection):
             engine_session.disposition(delivery, outcome, True)
         else:
             self._defer(delivery, outcome)
-
-    def _report_expired_lock(self, delivery: Delivery) -> None:
-        connection = self.session.connection
-        if servicebus.lock_has_expired(delivery.payload, connection.wall_milliseconds()):
-            text = (
-                f"a message on {delivery.link.context.destination} was acknowledged after its lock expired and may be "
-                "redelivered: increase the lock duration or reduce the prefetch"
-            )
-            connection.report(JMSError(text, scope="delivery"))
 
     def settle(self, delivery: Delivery, outcome: DeliveryState) -> None:
         """Settle a message that the application has received, and remove it from its consumer's `unsettled` count.
@@ -399,17 +390,6 @@ class DeliveryTracker:
             deliveries.append(self.in_listener)
             self.in_listener = None
         return deliveries
-
-    def redeliver_locally(self, failed: Sequence[Delivery]) -> list[Delivery]:
-        """Put `failed` back into the buffers of the consumers that redeliver locally, and return the rest."""
-        rest = []
-        for delivery in reversed(failed):  # Each goes to the front of its buffer.
-            consumer: ClientConsumer = delivery.link.context
-            if consumer.redelivers_locally and consumer.can_buffer_again(delivery):
-                consumer.buffer_again(delivery)
-            else:
-                rest.append(delivery)
-        return rest
 
     def return_to_broker(self, consumers: Iterable[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
         """Send the `failed` deliveries and the consumers' unread messages back to the broker, in arrival order.

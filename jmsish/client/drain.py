@@ -32,7 +32,7 @@ class LinkDrain:
 
     def __init__(self, connection: ConnectionContext) -> None:
         self._connection = connection
-        self._link: Link | None = None
+        self.link: Link | None = None
         self.future: Future[None] | None = None
         """Completes when the link is drained. None unless a drain has started and not yet ended."""
         self.used_all_credit = False
@@ -46,7 +46,7 @@ class LinkDrain:
     def start(self, link: Link | None) -> Future[None]:
         """Request a drain. It completes immediately if nothing can be in flight."""
         future: Future[None] = StepFuture()
-        self._link, self.future = link, future
+        self.link, self.future = link, future
         if link is None or not link.remote_attached:
             complete(future)
         elif link.credit or _has_partial_delivery(link):
@@ -68,7 +68,7 @@ class LinkDrain:
         The request is repeated at growing intervals, because Artemis can ignore a drain that closely follows new
         credit.
         """
-        link, delay = self._link, RETRY_SECONDS
+        link, delay = self.link, RETRY_SECONDS
         while link is not None and not future.done():
             retry_at = self._connection.now + delay
             is_last_attempt = deadline is not None and retry_at >= deadline
@@ -91,19 +91,6 @@ class LinkDrain:
                 delay *= 2
             finally:
                 link.session.set_waiting(False)
-
-    def fetch_withheld(self, deadline: float | None) -> Procedure[None]:
-        """On Artemis, drain again with one credit, to fetch a message that the completed drain may have left behind.
-
-        Artemis can respond to a drain after it has assigned a large message to the link, but before the first frame.
-        It sends that message when it next gets credit, ahead of any that were requeued in the meantime.
-        """
-        link = self._link
-        if self._connection.profile.name != "artemis" or self.used_all_credit:
-            return
-        if link is not None and link.attached and link.remote_attached:
-            link.flow(1)
-            yield from self.wait(self.start(link), deadline)
 
     def update(self, link: Link | None) -> None:
         """Complete the drain if the link is gone, or has neither credit nor a partly received delivery."""
@@ -139,7 +126,7 @@ class LinkDrain:
 
     def end(self) -> None:
         """Allow credit again, whether or not the drain completed, and resume any other call that waits for it."""
-        future, self.future, self._link = self.future, None, None
+        future, self.future, self.link = self.future, None, None
         self.precedes_requeue, self._stalled = False, None
         complete(future)
 

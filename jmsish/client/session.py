@@ -3,7 +3,7 @@
 Messages are requeued in three steps, which preserves their order. The session drains the affected consumers so that
 nothing is in flight, returns all messages in arrival order, and only then grants credit again. Recover, rollback and
 close all work this way. They differ in how the messages that the application has received go back: by a disposition, or
-by rolling back the transaction.
+by rolling back the transaction. `redelivery` lists the brokers that need another algorithm.
 
 A consumer's *source* is the broker queue that it reads, identified by its `source_key`. Consumers of one session that
 have the same source are *siblings*.
@@ -25,7 +25,8 @@ from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import SendTracker, messages_in_flight, unwritten_messages
 from jmsish.client.streams import StreamedBody
 from jmsish.client.transaction import TransactionController
-from jmsish.client.vendors import servicebus
+from jmsish.client.vendors import vendor_of
+from jmsish.client.vendors.rabbitmq_streams import StreamPosition
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
@@ -66,6 +67,10 @@ class ClientSession:
         self._consumers_by_source: dict[Hashable, list[ClientConsumer]] = {}  # Excludes browsers.
         self.shared_sources: dict[Hashable, None] = {}
         """The source keys that have more than one consumer in this session. The dict serves as an ordered set."""
+        self._prefetching: dict[Hashable, dict[ClientConsumer, None]] = {}
+        """For each shared source, the siblings that have got credit since a consumer was last added."""
+        self.stream_positions: dict[Destination, StreamPosition] = {}
+        """Positions of earlier consumers of streams. The next consumer of each destination resumes from there."""
         self.lingering: set[ClientConsumer] = set()
         """Closed consumers that stay attached until their delivered messages are settled."""
         self.detaching: set[LinkOwner] = set()
@@ -73,7 +78,8 @@ class ClientSession:
 
         self.controller = TransactionController(connection, self) if mode is AcknowledgeMode.TRANSACTED else None
         self.enlisted_consumers: list[ClientConsumer] = []
-        self._transaction_scope = servicebus.TransactionScope()
+        scope = vendor_of(connection.profile).transaction_scope
+        self._transaction_scope = None if scope is None or self.controller is None else scope()
         self.sends = SendTracker(connection, self.controller)
         self.streamed_body: StreamedBody | None = None
         """The body that the application is reading while it arrives."""
@@ -169,14 +175,7 @@ class ClientSession:
         self.check_transaction_scope(consumer.destination, consuming=True)
         yield from self.wait_for_transaction()
         yield from connection.authorise(consumer.address)
-        siblings = self.siblings(consumer)
-        if siblings:
-            # Once they have a sibling, the other consumers do not refill their buffers after the requeue.
-            self._register(consumer)
-            try:
-                yield from self.requeue(siblings, connection.request_deadline())
-            finally:
-                self._unregister(consumer)
+        yield from self._release_for(consumer)
         if consumer.subscription is not None:
             yield from connection.subscriptions.free_link_name(consumer.subscription)
         yield from self.wait_online()
@@ -193,6 +192,25 @@ class ClientSession:
             yield from consumer.cancel_attach()
             raise
 
+    def _release_for(self, consumer: ClientConsumer) -> Procedure[None]:
+        """Requeue what the siblings of a new consumer have prefetched, without visiting those that hold nothing."""
+        deadline = self.connection.request_deadline()
+        if self.has_sibling(consumer):
+            # They already get credit only on demand. A listener is about to read what it has.
+            noted = self._prefetching.pop(consumer.source_key, ())
+            yield from self.requeue([other for other in noted if not other.listening], deadline)
+        elif siblings := self.siblings(consumer):
+            self._register(consumer)  # Once it has a sibling, the other does not refill its buffer after the requeue.
+            try:
+                yield from self.requeue(siblings, deadline)
+            finally:
+                self._unregister(consumer)
+
+    def note_prefetching(self, consumer: ClientConsumer) -> None:
+        """Note that a consumer may hold credit or unread messages, which it must release for a new sibling."""
+        if self.has_sibling(consumer) and not consumer.closing and consumer.failure is None:
+            self._prefetching.setdefault(consumer.source_key, {})[consumer] = None
+
     def remove_consumer(self, consumer: ClientConsumer) -> None:
         """Remove a closed or failed consumer. A sole remaining sibling returns to its full prefetch."""
         if consumer not in self.consumers:
@@ -200,7 +218,7 @@ class ClientSession:
         self._unregister(consumer)
         self._listener_candidates.pop(consumer, None)
         if consumer.listening:
-            self.update_is_listening()
+            self._update_is_listening()
         if consumer.unsettled or consumer.in_transaction:
             self.lingering.add(consumer)
         remaining = self._consumers_by_source.get(consumer.source_key, ())
@@ -222,7 +240,9 @@ class ClientSession:
         if not consumer.browsing:
             group = self._consumers_by_source[consumer.source_key]
             group.remove(consumer)
+            self._prefetching.get(consumer.source_key, {}).pop(consumer, None)
             if len(group) == 1:
+                self._prefetching.pop(consumer.source_key, None)
                 del self.shared_sources[consumer.source_key]
             elif not group:
                 del self._consumers_by_source[consumer.source_key]
@@ -237,15 +257,15 @@ class ClientSession:
         return [other for other in self._consumers_by_source.get(consumer.source_key, ()) if other is not consumer]
 
     def has_sibling(self, consumer: ClientConsumer) -> bool:
-        """Return whether a registered consumer has siblings, in constant time."""
+        """Return whether several registered consumers share this consumer's source, in constant time."""
         if consumer.browsing or self.connection.options.cancel_on_commit == "never":
             return False
         return consumer.source_key in self.shared_sources
 
-    def _consumers_of(self, sources: Iterable[Hashable]) -> list[ClientConsumer]:
+    def consumers_of(self, sources: Iterable[Hashable]) -> list[ClientConsumer]:
         """Return the consumers that release their buffers when messages from `sources` are requeued."""
         consumers = (consumer for source in sources for consumer in self._consumers_by_source.get(source, ()))
-        return [consumer for consumer in consumers if not consumer.redelivers_locally]
+        return [consumer for consumer in consumers if not consumer.redelivery.keeps_buffer]
 
     def rename_destination(self, old: Destination, new: Destination) -> None:
         """Point producers and consumers at a temporary destination that a reconnect has recreated."""
@@ -260,7 +280,14 @@ class ClientSession:
 
     # Listener dispatch
 
-    def update_is_listening(self) -> None:
+    def on_listening_changed(self, consumer: ClientConsumer) -> None:
+        if consumer.listening:
+            self.is_listening = True
+        else:
+            self._update_is_listening()
+            self.note_prefetching(consumer)
+
+    def _update_is_listening(self) -> None:
         self.is_listening = any(consumer.listening for consumer in self.consumers)
 
     def schedule_listener(self, consumer: ClientConsumer) -> None:
@@ -357,13 +384,12 @@ class ClientSession:
         for drain, future in drains:
             yield from drain.wait(future, deadline)
         for consumer in consumers:
-            # A closing consumer can skip this: when its link detaches, Artemis requeues in order any message that it
-            # had assigned to the link but not yet sent.
-            if not consumer.closing:
-                yield from consumer.drain.fetch_withheld(deadline)
+            yield from consumer.redelivery.after_drain(deadline)
 
     def _finish_requeue(self, consumers: list[ClientConsumer], failed: Sequence[Delivery] = ()) -> None:
-        self.deliveries.return_to_broker(consumers, self.deliveries.redeliver_locally(failed))
+        # Last to first, because a message that its consumer keeps goes to the front of the buffer.
+        returned = [each for each in reversed(failed) if not each.link.context.redelivery.keep_failed(each)]
+        self.deliveries.return_to_broker(consumers, returned)
         for consumer in consumers:
             consumer.drain.end()
             consumer.replenish()
@@ -375,24 +401,9 @@ class ClientSession:
             raise IllegalStateError("cannot recover a transacted session: call rollback() instead")
         self.deliveries.flush_lazy()
         failed = self.deliveries.take_unacknowledged()
-        if self.connection.profile.counts_releases:
-            yield from self._redeliver_keeping_buffers(failed)
-            yield from self.deliveries.wait_for_deferred(self.connection.request_deadline())
-        elif failed:
-            consumers = self._consumers_of(dict.fromkeys(delivery.link.context.source_key for delivery in failed))
-            yield from self.requeue(consumers, self.connection.request_deadline(), failed)
-
-    def _redeliver_keeping_buffers(self, failed: list[Delivery]) -> Procedure[None]:
-        """Redeliver `failed` without releasing any unread message, which RabbitMQ 4 would count as a failure."""
-        returned: list[Delivery] = []
-        kept: list[Delivery] = []
-        for delivery in failed:
-            (kept if delivery.link.context.can_buffer_again(delivery) else returned).append(delivery)
-        # Both orders preserve the original sequence. A RabbitMQ quorum queue redelivers in the order in which messages
-        # are returned. Each kept message goes to the front of its buffer, so those are handled last to first.
-        for delivery in (*returned, *reversed(kept)):
-            consumer: ClientConsumer = delivery.link.context
-            yield from consumer.redeliver_keeping_buffer(delivery, failed_alone=len(failed) == 1)
+        if failed:  # The session's links all lead to one broker, so any of their algorithms can do this.
+            consumer: ClientConsumer = failed[0].link.context
+            yield from consumer.redelivery.recover(failed)
 
     # Transactions
 
@@ -405,7 +416,7 @@ class ClientSession:
 
     def check_transaction_scope(self, destination: Destination, consuming: bool) -> None:
         """Raise `UnsupportedFeatureError` if the broker cannot include `destination` in this session's transactions."""
-        if self.controller is not None and self.connection.profile.name == "servicebus":
+        if self._transaction_scope is not None:
             self._transaction_scope.add(destination, consuming)
 
     @property
@@ -498,14 +509,14 @@ class ClientSession:
     def _consumers_to_release_on_commit(self) -> list[ClientConsumer]:
         policy = self.connection.options.cancel_on_commit
         if policy == "always":
-            return self._consumers_of(self._consumers_by_source)
-        return self._consumers_of(self.shared_sources) if self.shared_sources and policy != "never" else []
+            return self.consumers_of(self._consumers_by_source)
+        return self.consumers_of(self.shared_sources) if self.shared_sources and policy != "never" else []
 
     def rollback(self) -> Procedure[None]:
         """Discard the transaction's sends, and requeue the messages that it received and those buffered after them."""
         controller = self.transaction()
         controller.orphaned = False
-        consumers = self._consumers_of(controller.sources)
+        consumers = self.consumers_of(controller.sources)
         drain_timeout: OperationTimeoutError | None = None
         if controller.has_work:
             yield from self._finish_streamed_receives(controller)
@@ -534,7 +545,7 @@ class ClientSession:
 
         If `sources` is empty, this applies to all of the session's sources.
         """
-        consumers = self._consumers_of(sources or self._consumers_by_source)
+        consumers = self.consumers_of(sources or self._consumers_by_source)
         self._end_transaction()
         yield from self.requeue(consumers, self.connection.request_deadline(), self.deliveries.take_unacknowledged())
 

@@ -2,23 +2,67 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
 
+from jmsish.client.redelivery import Requeue
+from jmsish.client.vendors import activemq, artemis, rabbitmq_redelivery, rabbitmq_streams, servicebus, servicebus_locks
+from jmsish.codec.states import AmqpError
+from jmsish.engine.link import Link
 from jmsish.profiles import Profile
+
+if TYPE_CHECKING:
+    from jmsish.client.consumer import ClientConsumer
+
+
+def _redelivery_for_profile(consumer: ClientConsumer) -> Requeue:
+    counts_releases = consumer.session.connection.profile.counts_releases
+    return rabbitmq_redelivery.AvoidReleases(consumer) if counts_releases else Requeue(consumer)
 
 
 @dataclass(frozen=True, kw_only=True)
 class Vendor:
     """The workarounds for one product. Unlike `Profile`, this is internal."""
 
+    redelivery: Callable[[ClientConsumer], Requeue] = _redelivery_for_profile
+    """Creates the redelivery algorithm for a consumer whose link has just attached."""
+    source_filters: Callable[[ClientConsumer], dict[str, Any]] = lambda consumer: {}
+    """Returns the filters that a consumer's next attach needs, besides those of JMS."""
+    is_stream: Callable[[Link], bool] = lambda link: False
+    """Returns whether every consumer of an attached link's queue gets every message."""
+    refusal_hint: Callable[[AmqpError], str] = lambda error: ""
+    """Returns advice to append to the error for a refused consumer."""
+    transaction_scope: type[servicebus.TransactionScope] | None = None
+    """Limits which destinations one transacted session may use."""
+    forgets_detached_links: bool = False
+    """The broker drops a link's acknowledgements from the open transaction when that link ends."""
     needs_data_body: bool = False
     """The broker's own clients cannot read an amqp-value section, so text is sent as a data section."""
+    delay_remedy: str | None = "check that delayed delivery is enabled on the broker"
+    """What to do if a message arrives before its delivery time. None if the broker always honours a delay."""
 
 
 _STANDARD = Vendor()
 _VENDORS = {
-    "rabbitmq": Vendor(needs_data_body=True),
-    "servicebus": Vendor(needs_data_body=True),
+    "jmsish": Vendor(delay_remedy=None),
+    "artemis": Vendor(redelivery=artemis.DrainTwice),
+    "activemq": Vendor(
+        redelivery=activemq.choose_redelivery,
+        forgets_detached_links=True,
+        delay_remedy='ActiveMQ Classic ignores delivery_delay unless its broker element has schedulerSupport="true"',
+    ),
+    "rabbitmq": Vendor(
+        source_filters=rabbitmq_streams.start_filter,
+        is_stream=rabbitmq_streams.is_stream,
+        needs_data_body=True,
+    ),
+    "servicebus": Vendor(
+        redelivery=servicebus_locks.PeekLock,
+        refusal_hint=servicebus.session_hint,
+        transaction_scope=servicebus.TransactionScope,
+        needs_data_body=True,
+    ),
 }
 
 

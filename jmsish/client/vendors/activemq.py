@@ -10,15 +10,36 @@ no longer be kept, so a transacted session sends its acceptances only at the com
 
 from __future__ import annotations
 
-from jmsish.client.interfaces import ConnectionContext
-from jmsish.engine.link import Link
+from typing import TYPE_CHECKING
+
+from jmsish.client.redelivery import Requeue
+from jmsish.engine.delivery import Delivery
 from jmsish.profiles.profile import REQUEUES
 
+if TYPE_CHECKING:
+    from jmsish.client.consumer import ClientConsumer
 
-def needs_local_redelivery(connection: ConnectionContext, link: Link) -> bool:
-    """Return whether a consumer must redeliver from its own buffer. It cannot if its bodies may be streamed."""
-    return (
-        connection.profile.name == "activemq"
-        and not connection.options.stream_threshold
-        and REQUEUES not in link.remote_offered_capabilities
-    )
+
+class RedeliverLocally(Requeue):
+    """Keeps the buffer until the consumer closes, and puts failed messages back into it."""
+
+    keeps_buffer = True
+    accepts_at_commit = True
+
+    def keep_failed(self, delivery: Delivery) -> bool:
+        if not self.consumer.can_buffer_again(delivery):
+            return False
+        self.consumer.buffer_again(delivery)
+        return True
+
+    def limit_prefetch(self, prefetch: int, has_sibling: bool) -> int:
+        return 0 if has_sibling else prefetch  # Unread messages could not be handed over to the sibling.
+
+
+def choose_redelivery(consumer: ClientConsumer) -> Requeue:
+    """Redeliver locally, unless bodies may be streamed, which can be read only once, or the broker does requeue."""
+    link = consumer.link
+    assert link is not None
+    if link.stream_threshold or REQUEUES in link.remote_offered_capabilities:
+        return Requeue(consumer)
+    return RedeliverLocally(consumer)

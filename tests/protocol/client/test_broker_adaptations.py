@@ -4,12 +4,12 @@ import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
-from jmsish.client.consumer import ClientConsumer
 from jmsish.client.vendors.rabbitmq import offers_rabbitmq_mechanisms
 from jmsish.codec import encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA
 from jmsish.types import Byte, Long, Symbol, Timestamp
+from tests.support.client.rig import new_consumer
 from tests.support.protocol.peer import Peer, message
 
 RABBITMQ = {"product": "RabbitMQ", "version": "4.2.5"}
@@ -197,4 +197,4 @@ def test_servicebus_unsupported_consumers_are_refused(destination, options, reas
     session = peer.session()
     peer.producer(session)
     with pytest.raises(jmsish.UnsupportedFeatureError, match=reason):
-        peer.run(session.add_consumer(ClientConsumer(session, destination, prefetch=0, **options)))
+        peer.run(session.add_consumer(new_consumer(session, destination, prefetch=0, **options)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from jmsish.client.consumer import FINAL_POLL_SECONDS
 from jmsish.client.drain import LATE_RESPONSE_SECONDS
 from jmsish.codec.states import AmqpError
 from jmsish.engine.link import Link
@@ -259,3 +260,19 @@ def test_a_consumer_that_does_not_poll_takes_only_what_has_arrived(prefetch: int
     assert flows(peer) == []
     peer.enqueue(1)
     assert (peer.run(consumer.receive(None, wait=False)) is not None) == bool(prefetch)
+
+
+def test_a_timed_out_receive_waits_only_briefly_for_a_silent_broker() -> None:
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AUTO), prefetch=0)
+    peer.answers_drains = False
+    receiving = consumer.receive(5.0)
+    _, deadline = next(receiving)
+    with pytest.raises(StopIteration) as stop:
+        while True:
+            peer.core.now = deadline
+            _, deadline = receiving.throw(OperationTimeoutError("timed out"))
+    assert stop.value.value is None
+    assert peer.core.now == 5.0 + FINAL_POLL_SECONDS
+    peer.enqueue(1)
+    assert peer.receive(consumer, 1) == [message(1)]

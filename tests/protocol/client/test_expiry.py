@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
 from jmsish.destination import Queue, Topic
 from jmsish.modes import AcknowledgeMode
@@ -69,7 +70,7 @@ def test_zero_prefetch_replaces_an_expired_message() -> None:
 def test_browser_skips_expired_messages() -> None:
     peer = Peer()
     session = peer.session(AcknowledgeMode.AUTO)
-    browser = ClientConsumer(session, Queue("q"), prefetch=2, browsing=True)
+    browser = ClientBrowser(session, Queue("q"), prefetch=2)
     peer.run(session.add_consumer(browser))
     peer.messages = [*expired(1, 5), message(6), *expired(7, 7), message(8)]
     received = []

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion
@@ -312,7 +313,7 @@ def test_oversize_does_not_close_a_durable_subscription() -> None:
 @pytest.mark.parametrize("sizes", [(LIMIT + 1,), (100, LIMIT + 1, 100), (100, 100, LIMIT + 1)])
 def test_browser_raises_instead_of_ending_early(sizes: tuple[int, ...]) -> None:
     peer = Peer(max_message_size=LIMIT)
-    browser = ClientConsumer(peer.session(AcknowledgeMode.AUTO), Queue("q"), prefetch=10, browsing=True)
+    browser = ClientBrowser(peer.session(AcknowledgeMode.AUTO), Queue("q"), prefetch=10)
     peer.run(browser.session.add_consumer(browser))
     peer.messages += [sized(size) for size in sizes]
     peer.pump()

@@ -14,6 +14,7 @@ from jmsish.destination import Queue, Topic
 from jmsish.engine.link import Link
 from jmsish.errors import OperationTimeoutError, UnsupportedFeatureError
 from jmsish.modes import AcknowledgeMode
+from tests.support.client.rig import new_consumer
 from tests.support.protocol.peer import Peer
 
 AUTO = AcknowledgeMode.AUTO
@@ -28,7 +29,7 @@ def attach_of(peer: Peer) -> Any:
 
 def consumer_of(peer: Peer, destination: Any = None, **options: Any) -> ClientConsumer:
     session = peer.run(peer.core.create_session(AUTO))
-    consumer = ClientConsumer(session, destination or Queue("q"), prefetch=10, **options)
+    consumer = new_consumer(session, destination or Queue("q"), prefetch=10, **options)
     peer.run(session.add_consumer(consumer))
     return consumer
 

@@ -26,6 +26,7 @@ from jmsish.errors import (
 )
 from jmsish.modes import AcknowledgeMode
 from jmsish.types import Described, Symbol, ULong
+from tests.support.client.rig import new_consumer
 from tests.support.protocol.frames import Frame
 from tests.support.protocol.peer import Peer
 
@@ -49,7 +50,7 @@ class Harness:
 
     def begin(self, destination: Destination = PRICES, session: ClientSession | None = None, **options: Any) -> Any:
         """Return a consumer and the procedure that attaches it."""
-        consumer = ClientConsumer(session or self.session, destination, **{"prefetch": 10, **options})
+        consumer = new_consumer(session or self.session, destination, **{"prefetch": 10, **options})
         return consumer, consumer.session.add_consumer(consumer)
 
     def open(self, destination: Destination = PRICES, **options: Any) -> ClientConsumer:

@@ -18,7 +18,7 @@ from jmsish.engine.connection import Engine
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionTarget, parse_url
-from tests.support.client.rig import Rig
+from tests.support.client.rig import Rig, new_consumer
 
 TO_BROKER, TO_CLIENT = "to broker", "to client"
 
@@ -214,7 +214,7 @@ class CuttingRig:
 
     def consumer(self, session: ClientSession, queue: str | Destination = "q", **options: Any) -> ClientConsumer:
         destination = Queue(queue) if isinstance(queue, str) else queue
-        consumer = ClientConsumer(session, destination, **{"prefetch": 10, **options})
+        consumer = new_consumer(session, destination, **{"prefetch": 10, **options})
         self.run(session.add_consumer(consumer))
         return consumer
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from jmsish.broker.server.broker import Broker
+from jmsish.client.browser import ClientBrowser
 from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
@@ -95,6 +96,10 @@ class Rig:
     def receive(self, consumer: ClientConsumer) -> str | None:
         delivery = self.run(consumer.receive(None, wait=False))
         return None if delivery is None else decode(delivery)
+
+
+def new_consumer(session: ClientSession, destination: Destination, browsing: bool = False, **options: Any) -> Any:
+    return (ClientBrowser if browsing else ClientConsumer)(session, destination, **options)
 
 
 def encode(text: str) -> bytes:

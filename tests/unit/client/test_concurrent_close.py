@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from jmsish.client.consumer import ClientConsumer
+from jmsish.client.browser import ClientBrowser
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import StepFuture
 from jmsish.codec.states import Accepted
@@ -39,7 +39,7 @@ class SessionEnv:
         self.first = rig.consumer(session, prefetch=rng.choice([0, 1, 10]))
         self.taken = rig.receive(self.first)
         self.second = rig.consumer(session, prefetch=rng.choice([0, 1, 10]))
-        self.browser = ClientConsumer(session, Queue("q"), prefetch=rng.choice([1, 10]), browsing=True)
+        self.browser = ClientBrowser(session, Queue("q"), prefetch=rng.choice([1, 10]))
         rig.run(session.add_consumer(self.browser))
         rig.run(self.browser.browse())
         self.producer = rig.producer(session)

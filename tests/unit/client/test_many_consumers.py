@@ -99,3 +99,27 @@ def test_consumer_close_does_not_scan_consumers(rig: Rig) -> None:
     assert not session.has_sibling(siblings[2])
     assert [rig.receive(siblings[2]) for _ in range(9)] == [f"m{number}" for number in range(1, 10)]
     rig.run(session.close())
+
+
+@pytest.mark.parametrize("listening", [False, True])
+def test_adding_a_sibling_does_not_visit_the_others(rig: Rig, monkeypatch: pytest.MonkeyPatch, listening: bool) -> None:
+    session = rig.session(rig.connect(), AcknowledgeMode.CLIENT)
+    drained = []
+    start_requeue = ClientConsumer.start_requeue
+    monkeypatch.setattr(ClientConsumer, "start_requeue", lambda self: drained.append(self) or start_requeue(self))
+    for _ in range(20):
+        rig.consumer(session).set_listening(listening)
+    assert drained == session.consumers[:1]
+
+
+def test_a_third_sibling_gets_what_the_others_have_prefetched(rig: Rig) -> None:
+    session = rig.session(rig.connect(), AcknowledgeMode.AUTO)
+    rig.consumer(session)
+    second = rig.consumer(session)
+    rig.send("m1", "m2", "m3")
+    assert [rig.receive(second), rig.receive(second)] == ["m1", "m2"]
+    assert len(second.buffer) == 1
+    third = rig.consumer(session)
+    third.set_listening(True)
+    rig.pump()
+    assert [decode(delivery) for delivery in third.buffer] == ["m3"]

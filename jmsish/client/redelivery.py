@@ -1,0 +1,85 @@
+"""Redelivery as AMQP defines it, and the points at which another algorithm can differ.
+
+Each consumer gets one algorithm when its link attaches (see `vendors.Vendor.redelivery`):
+
+    Requeue           the default: drains the link, then returns failed and unread messages to the broker in order
+    DrainTwice        Artemis: the same, with a second drain
+    RedeliverLocally  ActiveMQ Classic: returns nothing, and redelivers from the buffer
+    AvoidReleases     RabbitMQ 4: returns only a failed message, and keeps the unread ones
+    PeekLock          Azure Service Bus: requeues, with the outcomes that the service expects
+
+Order spans all consumers of a session, so the session does the draining and sorting; see `ClientSession.requeue`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from jmsish.client.operations import Procedure
+from jmsish.codec.message import ReceivedMessage
+from jmsish.codec.message.sections import split_header, with_header
+from jmsish.codec.states import DeliveryState, Modified, Released
+from jmsish.engine.delivery import Delivery
+
+if TYPE_CHECKING:
+    from jmsish.client.consumer import ClientConsumer
+
+
+class Requeue:
+    """The default algorithm, for a broker that puts a returned message back in its place."""
+
+    keeps_buffer = False
+    """Whether unread messages stay in the buffer until the consumer closes."""
+    accepts_at_commit = False
+    """Whether a transaction accepts its messages only at the commit, instead of on delivery."""
+
+    # These enable the hooks that would otherwise cost a call for every message.
+    inspects_arrivals = False
+    inspects_messages = False
+    converts_outcomes = False
+
+    def __init__(self, consumer: ClientConsumer) -> None:
+        self.consumer = consumer
+
+    def recover(self, failed: list[Delivery]) -> Procedure[None]:
+        """Redeliver a session's unacknowledged messages. They may belong to any of its consumers."""
+        session = self.consumer.session
+        consumers = session.consumers_of(dict.fromkeys(delivery.link.context.source_key for delivery in failed))
+        yield from session.requeue(consumers, session.connection.request_deadline(), failed)
+
+    def after_drain(self, deadline: float | None) -> Procedure[None]:
+        """Do whatever else is needed before a requeue, so that no message is in flight."""
+        yield from ()
+
+    def keep_failed(self, delivery: Delivery) -> bool:
+        """Take over a failed message during a requeue, or return False to have it returned to the broker."""
+        return False
+
+    def limit_prefetch(self, prefetch: int, has_sibling: bool) -> int:
+        """Return how many messages the consumer may hold. With 0, it requests one at a time, on demand."""
+        return prefetch
+
+    def on_arrival(self, delivery: Delivery) -> bool:
+        """Inspect an arriving delivery, and return whether this has put it into the buffer."""
+        return False
+
+    def on_message(self, delivery: Delivery, message: ReceivedMessage) -> bytes | None:
+        """Inspect a message that the application is about to get. Return a corrected encoding, or None."""
+        return None
+
+    def convert_outcome(self, delivery: Delivery, outcome: DeliveryState) -> DeliveryState:
+        """Return the outcome to send in place of `outcome`."""
+        return outcome
+
+    def on_interrupted(self) -> None:
+        """Forget the state that ended with the connection."""
+
+
+def is_taken_back(delivery: Delivery) -> bool:
+    """Return whether the broker has requeued a delivery without waiting for the consumer's outcome."""
+    return isinstance(delivery.remote_state, (Released, Modified))
+
+
+def with_delivery_count(payload: bytes, count: int) -> bytes:
+    """Return the message with `count` failed deliveries in its header."""
+    return with_header(payload, *split_header(payload), count)

@@ -1,0 +1,180 @@
+"""The redelivery workaround for RabbitMQ 4.
+
+RabbitMQ counts a released message as a failed one, so an unread message could reach its delivery limit without ever
+being processed. The client therefore prefetches cautiously, and keeps its buffer when a message fails.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from jmsish.client.operations import Procedure
+from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
+from jmsish.client.vendors.rabbitmq_streams import StreamPosition, offset_of
+from jmsish.codec import DecodeError, decode
+from jmsish.codec.message import ReceivedMessage
+from jmsish.codec.message.sections import bare_offset, delivery_count_of, section_at, split_header
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, DeliveryState
+from jmsish.engine.delivery import Delivery
+from jmsish.modes import AcknowledgeMode
+
+if TYPE_CHECKING:
+    from jmsish.client.consumer import ClientConsumer
+
+ACKS_PER_PREFETCHED_MESSAGE = 4
+"""Acknowledgements needed to raise a consumer's prefetch by one.
+
+A series of short-lived consumers could otherwise prefetch and release one message again and again. Prefetch starts at
+zero and grows as messages are acknowledged. A consumer that releases an unread message has then consumed at least four
+fifths of the messages that were ahead of it, so the message reaches the head of the queue after only a few releases.
+"""
+
+MAX_TRACKED_FAILURES = 1024
+"""The most messages that a `FailureCounter` tracks.
+
+A limit is needed because a returned message may go to another consumer, and its entry is then never removed by `pop`.
+"""
+
+_FIRST_ACQUIRER = 3
+
+
+class AvoidReleases(Requeue):
+    """Redelivers failed messages without releasing the unread ones."""
+
+    inspects_messages = True
+    converts_outcomes = True
+
+    def __init__(self, consumer: ClientConsumer) -> None:
+        super().__init__(consumer)
+        self._is_presettled = consumer.session.mode is AcknowledgeMode.NONE
+        self._failed_count = 0
+        """How many of the consumer's `delivered_count` ended in a failure."""
+        self._returned = FailureCounter()
+        if consumer.reads_stream:
+            consumer.stream_position = consumer.stream_position or StreamPosition()
+            self.inspects_arrivals = True
+
+    def limit_prefetch(self, prefetch: int, has_sibling: bool) -> int:
+        if self._is_presettled:
+            return prefetch
+        if has_sibling:
+            return 0
+        acknowledged = self.consumer.delivered_count - self.consumer.unsettled - self._failed_count
+        return min(prefetch, acknowledged // ACKS_PER_PREFETCHED_MESSAGE)
+
+    def recover(self, failed: list[Delivery]) -> Procedure[None]:
+        returned: list[Delivery] = []
+        kept: list[Delivery] = []
+        for delivery in failed:
+            (kept if delivery.link.context.can_buffer_again(delivery) else returned).append(delivery)
+        # Both orders preserve the original sequence. A quorum queue redelivers in the order in which messages are
+        # returned. Each kept message goes to the front of its buffer, so those are handled last to first.
+        for delivery in (*returned, *reversed(kept)):
+            owner: AvoidReleases = delivery.link.context.redelivery
+            yield from owner._redeliver(delivery, failed_alone=len(failed) == 1)
+        session = self.consumer.session
+        yield from session.deliveries.wait_for_deferred(session.connection.request_deadline())
+
+    def _redeliver(self, delivery: Delivery, failed_alone: bool) -> Procedure[None]:
+        """Redeliver one failed message of this consumer.
+
+        If it is the only one, it goes back to the broker, so that the queue's delivery limit and dead-lettering apply.
+        If several failed together, they go back into the buffer instead: one bad message would otherwise take the good
+        ones over the delivery limit with it. A stream never redelivers, so its messages stay too.
+        """
+        self._failed_count += 1
+        consumer, link = self.consumer, delivery.link
+        tracker = consumer.session.deliveries
+        if not consumer.can_buffer_again(delivery):
+            tracker.settle(delivery, MODIFIED_FAILED)
+        elif not failed_alone or consumer.reads_stream or _has_offset(delivery):
+            consumer.buffer_again(delivery)
+        else:
+            self._returned.record(delivery.payload)
+            self.inspects_arrivals = True
+            tracker.settle(delivery, MODIFIED_FAILED)
+            if consumer.buffer or link.credit:
+                link.flow(link.credit + 1)  # Fetch it again before any later message is delivered.
+                try:
+                    yield from consumer.drain_once()
+                finally:
+                    consumer.replenish()
+
+    def on_arrival(self, delivery: Delivery) -> bool:
+        if self.consumer.stream_position is not None:
+            self.consumer.stream_position.on_arrival(delivery)
+        failures = self._returned.pop(delivery.payload)
+        if failures:
+            self.consumer.buffer_first(delivery, failures)
+        return failures > 0
+
+    def on_message(self, delivery: Delivery, message: ReceivedMessage) -> bytes | None:
+        offset = offset_of(message)
+        if offset is not None:
+            if self.consumer.stream_position is None:  # The attach did not show that this is a stream.
+                self.consumer.stream_position = StreamPosition()
+            self.consumer.stream_position.on_received(delivery, offset)
+        header = message.prefix.header
+        if header.first_acquirer or header.delivery_count or not was_acquired_before(delivery.payload):
+            return None
+        return with_delivery_count(delivery.payload, 1)  # RabbitMQ has sent it before, so flag it as redelivered.
+
+    def convert_outcome(self, delivery: Delivery, outcome: DeliveryState) -> DeliveryState:
+        # After its consumer timeout, RabbitMQ 4.3 sends nothing more until the delivery is settled. Its own clients
+        # use accepted for that, which leaves the requeued message alone. This is untested.
+        return ACCEPTED if delivery.remote_state is not None and is_taken_back(delivery) else outcome
+
+    def on_interrupted(self) -> None:
+        self._failed_count = 0
+
+
+def _has_offset(delivery: Delivery) -> bool:
+    try:
+        return offset_of(ReceivedMessage(delivery.payload)) is not None
+    except DecodeError:  # Received with `include_unreadable`.
+        return False
+
+
+def was_acquired_before(payload: bytes) -> bool:
+    """Return whether the header explicitly sets first-acquirer to false, as RabbitMQ does on redelivery."""
+    header, end = split_header(payload)
+    return header is not None and not header.first_acquirer and _has_first_acquirer_field(payload[:end])
+
+
+@lru_cache(maxsize=64)
+def _has_first_acquirer_field(header: bytes) -> bool:
+    fields = decode(header, section_at(header, 0)[1])[0]
+    return len(fields) > _FIRST_ACQUIRER and fields[_FIRST_ACQUIRER] is not None
+
+
+class FailureCounter:
+    """Counts the failures of messages that one consumer has returned, because RabbitMQ classic queues do not."""
+
+    def __init__(self) -> None:
+        self._counts: dict[bytes, int] = {}
+
+    def record(self, payload: bytes) -> None:
+        """Count a failure of a message that is about to be returned to the broker."""
+        if len(self._counts) >= MAX_TRACKED_FAILURES:
+            del self._counts[next(iter(self._counts))]
+        self._counts[_fingerprint(payload)] = delivery_count_of(payload) + 1
+
+    def pop(self, payload: bytes) -> int:
+        """Return the failure count of an arriving message that was recorded earlier, or 0 for any other message."""
+        if not self._counts:
+            return 0
+        try:
+            broker_count = delivery_count_of(payload)
+            if not broker_count and not was_acquired_before(payload):
+                return 0
+            count = self._counts.pop(_fingerprint(payload), 0)
+        except DecodeError:
+            return 0  # The error is reported when the message reaches the front of the buffer.
+        return max(count, broker_count) if count else 0
+
+
+def _fingerprint(payload: bytes) -> bytes:
+    """Hash the bare message, which redelivery does not alter (AMQP 1.0 Part 3, 3.2)."""
+    return blake2b(payload[bare_offset(payload) :], digest_size=16).digest()

@@ -1,0 +1,70 @@
+"""Where a new link to a RabbitMQ stream starts. `tests/interop/test_rabbitmq_streams.py` uses the real broker."""
+
+import pytest
+
+from jmsish import AcknowledgeMode, Queue
+from jmsish.codec import encode, encode_described
+from jmsish.types import Long, Symbol
+from tests.support.protocol.peer import Peer, message
+
+
+def open_stream(mode, position=None, announced=True, **options):
+    peer = Peer(profile="rabbitmq", **options)
+
+    def attach(link):
+        link.offered_capabilities = ("AMQP_FILTEX_PROP_V1_0",) * announced
+        link.attach()
+
+    peer.answer_attach = attach
+    session = peer.session(mode)
+    if position is not None:
+        session.stream_positions[Queue("q")] = position
+    return peer, session, peer.consumer(session)
+
+
+def publish(peer, offsets):
+    peer.messages += [
+        encode_described(0x72, encode({Symbol("x-stream-offset"): Long(n)})) + message(n) for n in offsets
+    ]
+
+
+def start_after(consumer, **options):
+    """Return the offset that the consumer's successor on another connection requests."""
+    peer, _, _ = open_stream(AcknowledgeMode.CLIENT, consumer.stream_position, **options)
+    filters = peer.links[0].remote_source.filter
+    return filters and filters["rabbitmq:stream-offset-spec"].value
+
+
+@pytest.mark.parametrize("announced", [True, False])
+@pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.NONE])
+def test_resumes_after_the_last_received_message(mode, announced):
+    peer, _, consumer = open_stream(mode, announced=announced)
+    publish(peer, range(100, 130))
+    peer.receive(consumer, 20)
+    assert consumer.reads_stream == announced
+    assert start_after(consumer) == 120
+
+
+def test_resumes_at_the_oldest_unacknowledged_message_even_after_a_close():
+    peer, session, consumer = open_stream(AcknowledgeMode.INDIVIDUAL)
+    publish(peer, range(100, 130))
+    for offset in range(100, 130):
+        delivery = peer.run(consumer.receive(None, wait=False))
+        if offset != 103:
+            session.deliveries.acknowledge(delivery)
+    assert len(consumer.stream_position._received) <= 4, "finished messages must not be kept"
+    peer.run(session.close())
+    assert start_after(consumer) == 103
+
+
+def test_a_message_that_arrived_but_was_never_received_is_not_skipped():
+    peer, _, consumer = open_stream(AcknowledgeMode.NONE)
+    publish(peer, [7, 8])
+    peer.pump()
+    assert start_after(consumer) == 7
+
+
+@pytest.mark.parametrize(("start", "expected"), [("next", None), ("first", "first"), (0, 0), (42, 42)])
+def test_before_any_message_the_option_applies_again(start, expected):
+    _, _, consumer = open_stream(AcknowledgeMode.AUTO, rabbitmq_stream_offset=start)
+    assert start_after(consumer, rabbitmq_stream_offset=start) == expected
