@@ -10,12 +10,7 @@ from tests.support.protocol.peer import Peer, message
 
 def open_stream(mode, position=None, announced=True, **options):
     peer = Peer(profile="rabbitmq", **options)
-
-    def attach(link):
-        link.offered_capabilities = ("AMQP_FILTEX_PROP_V1_0",) * announced
-        link.attach()
-
-    peer.answer_attach = attach
+    peer.answer_attach = lambda link: link.attach(offered_capabilities=("AMQP_FILTEX_PROP_V1_0",) * announced)
     session = peer.session(mode)
     if position is not None:
         session.stream_positions[Queue("q")] = position
@@ -23,9 +18,9 @@ def open_stream(mode, position=None, announced=True, **options):
 
 
 def publish(peer, offsets):
-    peer.messages += [
-        encode_described(0x72, encode({Symbol("x-stream-offset"): Long(n)})) + message(n) for n in offsets
-    ]
+    for offset in offsets:
+        annotations = encode_described(0x72, encode({Symbol("x-stream-offset"): Long(offset)}))
+        peer.messages.append(annotations + message(offset))
 
 
 def start_after(consumer, **options):

@@ -108,7 +108,9 @@ def test_adding_a_sibling_does_not_visit_the_others(rig: Rig, monkeypatch: pytes
     start_requeue = ClientConsumer.start_requeue
     monkeypatch.setattr(ClientConsumer, "start_requeue", lambda self: drained.append(self) or start_requeue(self))
     for _ in range(20):
-        rig.consumer(session).set_listening(listening)
+        consumer = rig.consumer(session)
+        if listening:
+            consumer.set_listening(True)
     assert drained == session.consumers[:1]
 
 

@@ -1,0 +1,76 @@
+"""RabbitMQ streams: offsets, and resuming after a reconnect."""
+
+from contextlib import closing, contextmanager
+
+import pytest
+
+import jmsish
+from jmsish import AcknowledgeMode
+from tests.interop.support import RABBITMQ, TIMEOUT, fill, on_brokers
+from tests.support.relay import Relay
+
+streams = on_brokers("rabbitmq:stream")
+
+
+class Network(Relay):
+    is_down = False
+
+    def reach(self, near):
+        return None if self.is_down else super().reach(near)
+
+    @contextmanager
+    def outage(self):
+        self.is_down = True
+        self.cut()
+        yield
+        self.is_down = False
+
+
+@pytest.fixture
+def network(server):
+    with closing(Network(("127.0.0.1", server.port))) as network:
+        yield network
+
+
+def publish(server, queue, numbers):
+    fill(server.url, queue, [str(number) for number in numbers])
+
+
+def take(consumer, count):
+    return [consumer.receive(timeout=TIMEOUT) for _ in range(count)]
+
+
+def numbers(messages):
+    return [int(message.body) for message in messages]
+
+
+@streams
+@pytest.mark.parametrize("start", [0, 3])
+def test_numeric_start_and_offsets(server, queue, start):
+    publish(server, queue, range(5))
+    with jmsish.connect(f"{server.url}?rabbitmq_stream_offset={start}") as connection:
+        messages = take(connection.create_session().create_consumer(queue), 5 - start)
+    assert numbers(messages) == list(range(start, 5))
+    assert [message.annotations["x-stream-offset"] for message in messages] == list(range(start, 5))
+
+
+@on_brokers("rabbitmq:stream", *RABBITMQ)
+def test_a_stream_is_recognised_before_its_first_message(server, connection, queue):
+    consumer = connection.create_session().create_consumer(queue)
+    assert consumer._core.reads_stream == (server.queue_type == "stream")
+
+
+@streams
+@pytest.mark.parametrize("start", ["next", "first"])
+@pytest.mark.parametrize(("mode", "resumed"), [("AUTO", 10), ("NONE", 10), ("CLIENT", 7)])
+def test_failover_resumes_where_the_consumer_stopped(server, network, queue, start, mode, resumed):
+    with jmsish.connect(f"failover:({network.url})", rabbitmq_stream_offset=start) as connection:
+        consumer = connection.create_session(acknowledge_mode=AcknowledgeMode[mode]).create_consumer(queue)
+        publish(server, queue, range(10))
+        take(consumer, 7)[-1].acknowledge()
+        assert numbers(take(consumer, 3)) == [7, 8, 9]
+        with network.outage():
+            publish(server, queue, range(10, 20))
+        publish(server, queue, range(20, 30))
+        assert numbers(take(consumer, 30 - resumed)) == list(range(resumed, 30))
+        assert consumer.receive_no_wait() is None
