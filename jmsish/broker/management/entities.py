@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, replace
 from operator import attrgetter
+from sys import maxsize
 from typing import TYPE_CHECKING, Any, Final
 
 from jmsish.broker.common.names import check_queue_name
@@ -228,18 +229,27 @@ class BrokerEntity(EntityType["ManagedBroker"]):
     aliases = ("org.apache.qpid.Broker", "org.apache.qpid.VirtualHost")
     is_singleton = True
     operations = ("READ", "getStatistics")
-    attributes = ("name", "identity", "type", "queues", "messages", "connections")
+    attributes = (
+        "name", "identity", "type", "queues", "messages", "connections", "memory_used", "memory_limit", "store_bytes",
+        "store_syncs", "store_sync_seconds", "store_write_failures",
+    )  # fmt: skip
 
     def entities(self, broker: ManagedBroker) -> Iterable[ManagedBroker]:
         return (broker,)
 
     def describe(self, entity: ManagedBroker) -> dict[str, Any]:
-        broker, queues = entity, entity.nodes.queues.values()
+        broker, queues, store = entity, entity.nodes.queues.values(), entity.store_statistics
         return {
             **self.identify(broker.name),
             "queues": len(queues),
             "messages": sum(queue.depth for queue in queues),
             "connections": len(broker.opened_connections()),
+            "memory_used": broker.memory_used(),
+            "memory_limit": None if broker.memory.limit == maxsize else broker.memory.limit,
+            "store_bytes": None if store is None else store.size,
+            "store_syncs": None if store is None else store.syncs,
+            "store_sync_seconds": None if store is None else store.sync_seconds,
+            "store_write_failures": None if store is None else store.write_failures,
         }
 
     def statistics(self, broker: ManagedBroker) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
+from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.common.scheduler import JobScheduler
 from jmsish.broker.exchanges.freeze import FreezeManager
 from jmsish.broker.links.interfaces import AddressSubject
@@ -12,6 +13,7 @@ from jmsish.broker.management.views import ExchangeView, QueueView, ViewableConn
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.admission import Denials
+from jmsish.broker.store_records import StoreStatistics
 from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
@@ -42,11 +44,14 @@ class ManagedBroker(Protocol):
     freezes: FreezeManager
     jobs: JobScheduler
     management: ManagementNode
+    memory: MemoryBudget
     nodes: NodeRegistry
     queries: QueryRunner
+    store_statistics: StoreStatistics | None
 
     @property
     def store_version(self) -> int: ...
+    def memory_used(self) -> int: ...
     def next_number(self) -> int: ...
     def opened_connections(self) -> Sequence[ManagedConnection]: ...
     def queue(self, name: str) -> QueueView: ...

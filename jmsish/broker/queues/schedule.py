@@ -99,6 +99,16 @@ class DeliverySchedule:
             if heap:
                 self._set_timer(heap[0][0])
 
+    def clock_set_back(self, now: float) -> None:
+        """Keep redelivery delays within their configured length. Delivery and expiry times are absolute, and stay."""
+        delay_after = self.queue.settings.delay_after
+        for index, (due, number, item) in enumerate(self.delayed):
+            if isinstance(item, Entry) and item.history is not None:
+                self.delayed[index] = min(due, now + delay_after(item.history.attempts)), number, item
+        heapify(self.delayed)
+        self._next_due = NEVER
+        self.schedule_next()
+
     def drop_first(self) -> bool:
         """Drop the delayed message that is due first. Return False if there is none."""
         while self.delayed:
