@@ -16,30 +16,45 @@ from jmsish.cli.errors import FAILURES, UsageError, describe
 from jmsish.cli.output import log_to_stderr, mask_secrets, print_error
 from jmsish.cli.parsing import OneLineParser, add_diagnostic_arguments, add_subparser
 
-COMMANDS = {
-    "demo": ("demo.command", "process orders in transactions and verify the result"),
-    "broker": ("commands.broker", "run the bundled broker"),
-    "send": ("commands.send", "send lines, JSON or files"),
-    "receive": ("commands.receive", "consume messages and print them"),
-    "browse": ("commands.browse", "view the messages on a queue"),
-    "move": ("commands.move", "move messages to another queue or broker"),
-    "worker": ("commands.worker", "run a worker's message handlers"),
-    "list": ("commands.management", "list queues, exchanges, bindings and subscriptions, or a router's state"),
-    "create": ("commands.management", "create a queue, topic or exchange"),
-    "update": ("commands.management", "change the settings of a queue or an exchange"),
-    "delete": ("commands.management", "delete a queue, topic or exchange and its contents"),
-    "purge": ("commands.management", "remove all available messages from a queue"),
-    "bind": ("commands.bindings", "bind a queue to an exchange"),
-    "unbind": ("commands.bindings", "remove a binding"),
-    "rebind": ("commands.bindings", "change several bindings of an exchange atomically"),
-    "freeze": ("commands.freeze", "pause exchanges while a command runs"),
-    "topology": ("topology.command", "draw exchanges, bindings and queues, or a network of routers"),
-    "check": ("commands.check", "run the conformance scenarios against a broker"),
-    "doctor": ("doctor.command", "diagnose a connection and test a broker's features"),
-    "user": ("commands.user", "manage a broker's users file"),
-    "cert": ("commands.cert", "create development certificates"),
-    "store": ("commands.store", "check or back up a broker's message store"),
+GROUPS = {
+    "run": {
+        "demo": ("demo.command", "process orders in transactions and verify the result"),
+        "broker": ("commands.broker", "run the bundled broker"),
+        "worker": ("commands.worker", "run a worker's message handlers"),
+    },
+    "messages, on any broker": {
+        "send": ("commands.send", "send lines, JSON or files"),
+        "receive": ("commands.receive", "consume messages and print them"),
+        "browse": ("commands.browse", "view the messages on a queue"),
+        "move": ("commands.move", "move messages to another queue or broker"),
+    },
+    "diagnose any broker": {
+        "doctor": ("doctor.command", "diagnose a connection and test a broker's features"),
+        "check": ("commands.check", "run the conformance scenarios against a broker"),
+    },
+    "inspect the bundled broker": {
+        "top": ("top.command", "watch the busiest queues, memory and disk"),
+        "list": ("commands.listing", "list queues, exchanges, connections and consumers"),
+        "topology": ("topology.command", "draw exchanges, bindings and queues, or a network of routers"),
+    },
+    "change the bundled broker": {
+        "create": ("commands.management", "create a queue, topic or exchange"),
+        "update": ("commands.management", "change the settings of a queue or an exchange"),
+        "delete": ("commands.management", "delete a queue, topic or exchange and its contents"),
+        "purge": ("commands.management", "remove messages from a queue"),
+        "bind": ("commands.bindings", "bind a queue to an exchange"),
+        "unbind": ("commands.bindings", "remove a binding"),
+        "rebind": ("commands.bindings", "change several bindings of an exchange atomically"),
+        "freeze": ("commands.freeze", "pause exchanges while a command runs"),
+    },
+    "maintain the bundled broker's files": {
+        "user": ("commands.user", "manage a broker's users file"),
+        "cert": ("commands.cert", "create development certificates"),
+        "store": ("commands.store", "check or back up a broker's message store"),
+    },
 }
+"""The commands under each heading of ``--help``."""
+COMMANDS = {name: command for group in GROUPS.values() for name, command in group.items()}
 """The module and summary of each command. The module's ``configure`` function adds the arguments."""
 
 DESCRIPTION = "JMS for Python over AMQP 1.0: a demo, a broker, and tools that talk to any AMQP 1.0 broker."
@@ -61,15 +76,26 @@ BROKEN_PIPE_STATUS = 141  # 128 + SIGPIPE, which Windows does not define
 
 def build_parser(load: Container[str] = COMMANDS) -> OneLineParser:
     """Return a parser that lists all commands, but imports and can run only those in ``load``."""
-    parser = OneLineParser(prog="jmsish", description=DESCRIPTION, epilog=EPILOG)
+    usage = "%(prog)s [OPTIONS] COMMAND ..."
+    parser = OneLineParser(prog="jmsish", usage=usage, description=describe_commands(), epilog=EPILOG)
     parser.add_argument("--version", action="version", version=f"jmsish {VERSION}")
     add_diagnostic_arguments(parser)
-    commands = parser.add_subparsers(metavar="COMMAND", required=True, parser_class=OneLineParser)
+    commands = parser.add_subparsers(
+        prog="jmsish", metavar="COMMAND", required=True, help=argparse.SUPPRESS, parser_class=OneLineParser
+    )
     for name, (module, summary) in COMMANDS.items():
         subparser = add_subparser(commands, name, summary)
         if name in load:
             import_module(f"jmsish.cli.{module}").configure(subparser)
     return parser
+
+
+def describe_commands() -> str:
+    """Return the program's description and its commands in groups, which argparse cannot list itself."""
+    lines = [DESCRIPTION]
+    for heading, commands in GROUPS.items():
+        lines += ["", f"{heading}:", *(f"  {name:<10}{summary}" for name, (_, summary) in commands.items())]
+    return "\n".join(lines)
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -62,9 +62,10 @@ class ManagementClient:
             raise ManagementError(status, response.get_string_property("statusDescription"))
         return response.body
 
-    def query(self, entity_type: str) -> list[dict[str, Any]]:
-        """Return the attributes of every entity of a type."""
-        table = self.request("QUERY", "org.amqp.management", entityType=entity_type)
+    def query(self, entity_type: str, *attributes: str) -> list[dict[str, Any]]:
+        """Return the named attributes, or else all of them, of every entity of a type."""
+        body = {"attributeNames": list(attributes)} if attributes else None
+        table = self.request("QUERY", "org.amqp.management", body, entityType=entity_type)
         return [dict(zip(table["attributeNames"], row, strict=True)) for row in table["results"]]
 
     def is_router(self) -> bool:

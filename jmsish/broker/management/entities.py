@@ -294,7 +294,7 @@ class ConsumerEntity(EntityType["ManagedBroker"]):
     name = "consumer"
     attributes = (
         "name", "identity", "type", "queue", "connection", "container_id", "peer", "user", "browser", "priority",
-        "credit", "unsettled",
+        "credit", "acquired",
     )  # fmt: skip
 
     def entities(self, broker: ManagedBroker) -> Iterable[tuple[OutgoingLink, ManagedConnection, int]]:
@@ -305,13 +305,16 @@ class ConsumerEntity(EntityType["ManagedBroker"]):
             for consumer in queue.consumers.values()
             if isinstance(consumer, OutgoingLink) and consumer.connection in connections
         ]
-        unsettled: Counter[Link] = Counter()
+        acquired: Counter[Link] = Counter()
         for session in {consumer.link.session for consumer in links}:
-            unsettled.update(map(attrgetter("link"), session.outgoing.values()))
-        return [(consumer, connections[consumer.connection], unsettled[consumer.link]) for consumer in links]
+            acquired.update(map(attrgetter("link"), session.outgoing.values()))
+        for connection in connections.values():
+            for transaction in connection.transactions.values():  # settled deliveries stay acquired until the commit
+                acquired.update(work.consumer.link for work in transaction.work if work.settled)
+        return [(consumer, connections[consumer.connection], acquired[consumer.link]) for consumer in links]
 
     def describe(self, entity: tuple[OutgoingLink, ManagedConnection, int]) -> dict[str, Any]:
-        consumer, connection, unsettled = entity
+        consumer, connection, acquired = entity
         return {
             **self.identify(str(consumer.id)),
             "queue": consumer.queue.name,
@@ -322,7 +325,7 @@ class ConsumerEntity(EntityType["ManagedBroker"]):
             "browser": consumer.is_browser,
             "priority": consumer.priority,
             "credit": consumer.link.credit,
-            "unsettled": unsettled,
+            "acquired": acquired,
         }
 
 

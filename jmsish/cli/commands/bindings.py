@@ -17,14 +17,22 @@ DEFAULT_TIMEOUT = 30.0
 """Seconds to wait for an exchange that another client has paused with `jmsish freeze`."""
 JSON_SCALARS = (str, bool, int, float, type(None))
 
-EPILOG = """\
+EPILOGS = {
+    "bind": """\
 examples:
   jmsish bind amqp://localhost prices orders 'eu.#'
   jmsish bind amqp://localhost amq.match orders --argument x-match=all --argument colour=red
   jmsish bind amqp://localhost prices orders '#' --argument "x-filter-jms-selector=price > 100"
   jmsish bind amqp://localhost prices exchange://news         route matching messages to another exchange
+""",
+    "unbind": """\
+examples:
   jmsish unbind amqp://localhost prices orders 'eu.#'
-  jmsish rebind amqp://localhost prices switch.toml           apply several changes atomically
+  jmsish unbind amqp://localhost prices exchange://news
+""",
+    "rebind": """\
+examples:
+  jmsish rebind amqp://localhost prices switch.toml
 
 The rebind file is TOML or JSON with a `remove` list, an `add` list, or both:
 
@@ -34,14 +42,14 @@ The rebind file is TOML or JSON with a `remove` list, an `add` list, or both:
   [[add]]
   queue = "green"
   key = "eu.#"                      # also: arguments = {...}, kind = "exchange", replace = true
-
-If the exchange is frozen (see `jmsish freeze`), the change waits until the freeze ends.
-"""
+""",
+}
+FREEZE_NOTE = "If the exchange is frozen (see `jmsish freeze`), the change waits until the freeze ends."
 
 
 def configure(parser: OneLineParser) -> None:
-    parser.set_command(run, epilog=EPILOG)
     verb = parser.get_default("verb")
+    parser.set_command(run, epilog=f"{EPILOGS[verb]}\n{FREEZE_NOTE}")
     parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
     parser.add_argument("exchange", metavar="EXCHANGE", help="NAME or exchange://NAME")
     if verb == "rebind":

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import argparse
-from http import HTTPStatus
+from collections.abc import Iterator
 from itertools import islice
 
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
-from jmsish.cli.errors import CommandError, UsageError
-from jmsish.cli.management import ManagementClient, ManagementError
+from jmsish.cli.errors import UsageError
+from jmsish.cli.management import ManagementClient, open_management
 from jmsish.cli.output import message_writer
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int
+from jmsish.cli.queue_lookup import QueueLookup
+from jmsish.codec.message import Reader
+from jmsish.message import decode_message
 
 EPILOG = """\
 examples:
   jmsish browse amqp://localhost orders                 the bodies, first to last
   jmsish browse amqp://localhost orders -n 10 --json    the first ten with headers and properties
   jmsish browse amqp://localhost orders --selector "JMSPriority > 4"
+  jmsish browse amqp://localhost orders --delayed       the messages that are not due yet, the next one first
+  jmsish browse amqp://localhost orders --acquired      the messages that consumers hold
 
-Browsing does not change delivery counts. Messages held by a consumer are not shown.
+Browsing does not change delivery counts. By default, it shows the messages that are ready for delivery.
+--delayed and --acquired need the bundled broker and permission to use its management node.
 On the bundled broker a missing queue is an error; other brokers may create it automatically.
 """
 
@@ -31,6 +37,12 @@ def configure(parser: OneLineParser) -> None:
     parser.add_argument("-n", "--count", metavar="N", type=positive_int, help="show at most N messages")
     parser.add_argument("--selector", metavar="TEXT", help="JMS selector, such as \"colour = 'red'\"")
     parser.add_argument("--json", action="store_true", help="print headers, properties and body as JSON")
+    states = parser.add_mutually_exclusive_group()
+    for state, text in (
+        ("delayed", "show the messages that wait for their delivery time or a redelivery"),
+        ("acquired", "show the messages that consumers have received or prefetched, but not acknowledged"),
+    ):
+        states.add_argument(f"--{state}", dest="state", action="store_const", const=state, help=text)
     add_connection_arguments(parser)
 
 
@@ -40,27 +52,31 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError(f"{arguments.queue!r} is a topic; only queues can be browsed")
     write = message_writer(as_json=arguments.json, file=None)
     with connect(arguments) as connection:
-        if is_missing(connection, queue):
-            raise CommandError(f"no such queue: {queue.name!r}; `jmsish list` shows the existing queues")
-        session = connection.create_session()
-        with session.create_browser(queue, arguments.selector) as browser:
-            for message in islice(browser, arguments.count):
-                write(message)
+        QueueLookup(connection).check(queue.name)
+        if arguments.state is None:
+            with connection.create_session().create_browser(queue, arguments.selector) as browser:
+                for message in islice(browser, arguments.count):
+                    write(message)
+        else:
+            with open_management(connection) as management:
+                for message in islice(browse_state(management, queue, arguments), arguments.count):
+                    write(message)
     return 0
 
 
-def is_missing(connection: jmsish.Connection, queue: jmsish.Queue) -> bool:
-    """Return whether the queue is known not to exist. Browsing a missing queue might create it as a side effect.
-
-    AMQP has no portable way to attach without creating a node, so only the bundled broker can be checked.
-    """
-    properties = connection.metadata.remote_properties
-    if properties.get("product") != "jmsish" or "router-id" in properties:
-        return False
-    try:
-        ManagementClient(connection.create_session()).request("READ", "queue", name=queue.name)
-    except ManagementError as error:
-        return error.status == HTTPStatus.NOT_FOUND
-    except jmsish.JMSError:  # a user may be allowed to browse but not to use the management node
-        pass
-    return False
+def browse_state(
+    management: ManagementClient, queue: jmsish.Queue, arguments: argparse.Namespace
+) -> Iterator[jmsish.Message]:
+    """Yield the delayed or acquired messages. One that is malformed appears as a BytesMessage of its encoding."""
+    request = {"state": arguments.state, "selector": arguments.selector, "count": arguments.count}
+    while True:
+        page = management.request("BROWSE", "queue", request, extra_timeout=None, name=queue.name)
+        for payload in page["messages"]:
+            try:
+                message = decode_message(Reader().read(payload)[0], queue)
+            except (ValueError, jmsish.MessageFormatError):
+                message = jmsish.BytesMessage(payload)
+            yield message
+        if page["next"] is None:
+            return
+        request["after"] = page["next"]

@@ -1,72 +1,59 @@
-"""`jmsish list`, `create`, `update`, `delete` and `purge`: manage queues and exchanges."""
+"""`jmsish create`, `update`, `delete` and `purge`: manage queues and exchanges."""
 
 from __future__ import annotations
 
 import argparse
-import json
-from typing import Any
 
 from jmsish.cli.connection import add_connection_arguments, connect
-from jmsish.cli.management import ManagementClient, open_management
-from jmsish.cli.output import print_line, printable
+from jmsish.cli.management import open_management
+from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_assignment, parse_entity
 
-# The tables that `list` prints: the attributes to show for each entity type.
-BROKER_COLUMNS = {
-    "queue": ("name", "depth", "available", "acquired", "consumer_count", "enqueued", "dequeued", "dead_lettered"),
-    "exchange": ("name", "exchange_type", "bindings", "received", "routed", "dropped", "rejected", "released"),
-    "binding": ("identity", "matched", "arguments"),
-    "subscription": ("name", "client_id", "topic", "selector", "durable", "shared", "depth", "consumers"),
-}
-ROUTER_COLUMNS = {
-    "router": ("name", "hops"),
-    "neighbour": ("name", "role", "up", "connector", "peer"),
-    "connector": ("name", "url", "role", "up", "error"),
-    "address": ("name", "hops", "multicast", "receivers", "senders", "deliveries_in", "deliveries_out", "waiting"),
-    "link_route": ("name", "hops", "up"),
-    "connection": ("name", "role", "container_id", "peer", "user", "senders", "receivers"),
-    "link": ("identity", "kind", "address", "peer", "credit", "unsettled", "delivered"),
-}
-POLICY_COLUMNS = {
-    "policy": (
-        "name", "max_message_size", "on_oversize", "connections_current", "connections_denied", "links_denied",
-        "max_message_size_denied", "total_denials",
-    ),
-    "vhost": (
-        "name", "max_message_size", "connections_current", "connections_denied", "sessions_denied", "senders_denied",
-        "receivers_denied", "max_message_size_denied",
-    ),
-    "group": ("name", "users", "remote_hosts", "max_message_size", "sources", "targets"),
-}  # fmt: skip
-
-EPILOG = """\
+EPILOGS = {
+    "create": """\
 examples:
-  jmsish list amqp://localhost                                   queues, exchanges, bindings and subscriptions
-  jmsish list amqp://router                                      routers, neighbours, addresses, connections and links
-  jmsish list amqp://localhost --policy                          connection limits and how often they were hit
   jmsish create amqp://localhost orders max_delivery_attempts=5 dead_letter=orders.dead
-  jmsish update amqp://localhost orders max_messages=10000 overflow=block
   jmsish create amqp://localhost topic://prices
   jmsish create amqp://localhost exchange://news type=fanout alternate=amq.topic
-  jmsish update amqp://localhost exchange://news unroutable=reject alternate=
-  jmsish purge amqp://localhost orders
-  jmsish delete amqp://localhost orders
 
-These commands use the management node ($management) of the bundled broker. A router supports only `list`.
-A destination is queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue.
 Exchange types: direct, topic, fanout, headers.
-"""
+""",
+    "update": """\
+examples:
+  jmsish update amqp://localhost orders max_messages=10000 overflow=block
+  jmsish update amqp://localhost exchange://news unroutable=reject alternate=
+
+Settings that are not named keep their values.
+""",
+    "delete": """\
+examples:
+  jmsish delete amqp://localhost orders
+  jmsish delete amqp://localhost exchange://news
+
+Its consumers and producers are detached, and its messages cannot be recovered.
+""",
+    "purge": """\
+examples:
+  jmsish purge amqp://localhost orders                              the messages that are ready for delivery
+  jmsish purge amqp://localhost orders --selector "colour = 'red'"
+  jmsish purge amqp://localhost orders --delayed                    the messages that are not due yet
+
+Purged messages cannot be recovered. `jmsish browse` with the same options shows what would be removed.
+Messages that consumers hold always stay.
+""",
+}
 
 
 def configure(parser: OneLineParser) -> None:
-    parser.set_command(run, epilog=EPILOG)
     verb = parser.get_default("verb")
-    parser.add_argument("url", metavar="URL", help="amqp://HOST[:PORT] or amqps://HOST[:PORT]")
-    if verb == "list":
-        parser.add_argument("--json", action="store_true", help="print all attributes, one JSON object per line")
-        parser.add_argument("--policy", action="store_true", help="list virtual hosts, user groups and their limits")
-    elif verb == "purge":
+    parser.set_command(purge if verb == "purge" else change, epilog=EPILOGS[verb])
+    parser.add_argument("url", metavar="URL", help="the bundled broker: amqp://HOST[:PORT] or amqps://HOST[:PORT]")
+    if verb == "purge":
         parser.add_argument("destination", metavar="QUEUE", help="queue://NAME or NAME")
+        parser.add_argument("--selector", metavar="TEXT", help="remove only the messages that match this JMS selector")
+        parser.add_argument(
+            "--delayed", action="store_true", help="remove delayed messages instead of those ready for delivery"
+        )
     else:
         help_text = "queue://NAME, topic://NAME, exchange://NAME, or NAME for a queue"
         parser.add_argument("destination", metavar="DESTINATION", help=help_text)
@@ -77,53 +64,23 @@ def configure(parser: OneLineParser) -> None:
     add_connection_arguments(parser)
 
 
-def run(arguments: argparse.Namespace) -> int:
+def change(arguments: argparse.Namespace) -> int:
+    entity_type, name = parse_entity(arguments.destination)
+    settings = dict(parse_assignment(text, (bool, int, float)) for text in getattr(arguments, "settings", ()))
     with connect(arguments) as connection, open_management(connection) as management:
-        if arguments.verb == "list":
-            list_entities(management, arguments.policy, as_json=arguments.json)
-        else:
-            change_entity(management, arguments)
+        management.request(arguments.verb.upper(), entity_type, settings, name=name)
     return 0
 
 
-def change_entity(management: ManagementClient, arguments: argparse.Namespace) -> None:
+def purge(arguments: argparse.Namespace) -> int:
     entity_type, name = parse_entity(arguments.destination)
-    settings = dict(parse_assignment(text, (bool, int, float)) for text in getattr(arguments, "settings", ()))
-    response = management.request(arguments.verb.upper(), entity_type, settings, name=name)
-    if arguments.verb == "purge":
+    # In the body, so that an older broker refuses these arguments instead of purging everything.
+    request = {"state": "delayed"} if arguments.delayed else {}
+    if arguments.selector is not None:
+        request["selector"] = arguments.selector
+    with connect(arguments) as connection, open_management(connection) as management:
+        response = management.request("PURGE", entity_type, request, extra_timeout=None if request else 0, name=name)
         print(f"{response['purged']} removed from {entity_type}://{printable(name)}", flush=True)
-
-
-def list_entities(management: ManagementClient, policy: bool, *, as_json: bool) -> None:
-    tables = POLICY_COLUMNS if policy else ROUTER_COLUMNS if management.is_router() else BROKER_COLUMNS
-    for entity_type, columns in tables.items():
-        rows = management.query(entity_type)
-        if as_json:
-            for row in rows:
-                attributes = {name: value for name, value in row.items() if value is not None}
-                print_line(json.dumps(attributes, ensure_ascii=False, default=str))
-        elif rows:
-            print_table(
-                [(entity_type, *columns[1:]), *(tuple(format_cell(row[name]) for name in columns) for row in rows)]
-            )
-
-
-def format_cell(value: Any) -> str:
-    if isinstance(value, list):
-        return " ".join(printable(str(item)) for item in value)
-    if isinstance(value, dict):
-        return printable(json.dumps(value, ensure_ascii=False, default=str))
-    return "-" if value is None else str(value).lower() if isinstance(value, bool) else printable(str(value))
-
-
-def print_table(rows: list[tuple[str, ...]]) -> None:
-    """Print a table with numbers and booleans aligned right and text aligned left."""
-    columns = list(zip(*rows, strict=True))
-    widths = [max(map(len, column)) for column in columns]
-    is_text = [any(not (item.isdigit() or item in ("-", "true", "false")) for item in column[1:]) for column in columns]
-    for row in rows:
-        cells = [
-            text.ljust(width) if left else text.rjust(width)
-            for text, width, left in zip(row, widths, is_text, strict=True)
-        ]
-        print_line("  ".join(cells).rstrip())
+        if not request and (delayed := management.request("READ", entity_type, name=name).get("delayed")):
+            print_error(f"{delayed} delayed left on the queue; use --delayed to remove those")
+    return 0

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import copy
-import time
 from collections import Counter
 from contextlib import suppress
 from typing import Any
 
 import jmsish
+from jmsish._api.arguments import AbsoluteExpiry
 from jmsish.app.dead_letters import ORIGINAL_DESTINATION
 from jmsish.cli.connection import (
     add_connection_arguments,
@@ -23,9 +22,13 @@ from jmsish.cli.connection import (
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
+from jmsish.cli.queue_lookup import QueueLookup
+from jmsish.codec.message.forwarding import copy_for_forwarding
 
 ORIGINAL_QUEUE = "x-opt-dead-letter-from"
 DUPLICATE_ID = "_AMQ_DUPL_ID"
+EXTRA_ROUTING_KEYS = "x-cc"
+"""The annotation with which RabbitMQ routes a message to further queues. A move must not copy it to those again."""
 ACK_TYPE_RELEASED = 3
 DEFAULT_TIMEOUT = 30.0
 
@@ -41,6 +44,9 @@ Within one broker, messages move in transactions, so an interrupted move neither
 With --to-url, each message is acknowledged only after the target has accepted it. An interrupted move loses none,
 but may leave the most recent ones on both brokers. The same applies within a broker that has no transactions,
 such as RabbitMQ. The source's credentials and options are never used for --to-url.
+
+On the bundled broker, a missing FROM is an error, and the command says when it creates a target queue. Other brokers
+may create either queue without notice.
 
 The move ends when the queue is empty or a moved message comes back. If a message is malformed or the target refuses
 it, the move stops with status 1 and leaves it on the queue. Headers, properties and body are kept; the message ID,
@@ -117,8 +123,7 @@ def send_timeout(arguments: argparse.Namespace, url: str, options: dict[str, Any
 
 def send_options(message: jmsish.Message) -> dict[str, Any]:
     """Return the arguments of `send` that preserve a message's delivery mode, priority and expiration time."""
-    expiration = message.jms_expiration
-    time_to_live = max(expiration / 1000 - time.time(), 0.001) if expiration else 0
+    time_to_live = AbsoluteExpiry(message.jms_expiration)
     return {"delivery_mode": message.jms_delivery_mode, "priority": message.jms_priority, "time_to_live": time_to_live}
 
 
@@ -141,11 +146,10 @@ def copy_for_target(message: jmsish.Message, source: jmsish.Queue) -> jmsish.Mes
             f"the next message on {source} is malformed: remove it with "
             "`jmsish receive URL FROM -n 1 --include-unreadable --file FILE`"
         )
-    outgoing = copy.copy(message)
+    outgoing = copy_for_forwarding(message, omit_annotations=(EXTRA_ROUTING_KEYS,))
     if DUPLICATE_ID in outgoing.properties:
         # Artemis accepts but discards a message whose duplicate detection ID the target has already seen, as it has for
         # a dead letter that returns to its original queue. So remove the ID.
-        outgoing._locked_properties = False  # `clear_properties` would lose the values that JMS has no type for.
         del outgoing.properties[DUPLICATE_ID]
     return outgoing
 
@@ -156,6 +160,7 @@ def move_between_brokers(
     url, options = url_with_options(arguments.to_url, arguments.to_option), credentials(arguments, "to_")
     timeout = send_timeout(arguments, url, options)
     with jmsish.connect(url, send_timeout=timeout, **options) as outbound, connect(arguments) as inbound:
+        QueueLookup(inbound).check(source.name)
         forward(inbound, outbound, source, target, arguments, timeout, moved)
 
 
@@ -172,7 +177,8 @@ def forward(
 
     Only one message is in flight at a time, so that no message can overtake a rejected one.
     """
-    producer = outbound.create_session().create_producer(target)
+    with QueueLookup(outbound).reporting_creation(target):
+        producer = outbound.create_session().create_producer(target)
     session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
     consumer = open_source(session, source, arguments.selector)
     sent_ids: set[str] = set()
@@ -205,6 +211,8 @@ def move_within_broker(
 ) -> None:
     timeout = send_timeout(arguments, url_with_options(arguments.url, arguments.option), connection_options(arguments))
     with connect(arguments, send_timeout=timeout) as connection:
+        lookup = QueueLookup(connection)
+        lookup.check(source.name)
         try:
             session = connection.create_session(transacted=True)
         except jmsish.UnsupportedFeatureError as error:
@@ -213,7 +221,7 @@ def move_within_broker(
             print_error("this broker has no transactions; if the move is interrupted, some messages may be duplicated")
             forward(connection, connection, source, target, arguments, timeout, moved)
         else:
-            TransactedMove(session, source, target, arguments).run(moved)
+            TransactedMove(session, lookup, source, target, arguments).run(moved)
 
 
 class TransactedMove:
@@ -222,18 +230,22 @@ class TransactedMove:
     def __init__(
         self,
         session: jmsish.Session,
+        lookup: QueueLookup,
         source: jmsish.Queue,
         target: jmsish.Destination | None,
         arguments: argparse.Namespace,
     ) -> None:
         self._session = session
+        self._lookup = lookup
         self._source = source
         self._target = target
         self._limit: int | None = arguments.count
         self._batch_size = min(arguments.batch, self._limit or arguments.batch)
         # Create the producer before the consumer, so that a missing or forbidden target is detected before any message
         # is fetched and uses up a delivery attempt.
-        self._producers = {} if target is None else {target: session.create_producer(target)}
+        self._producers: dict[jmsish.Destination, jmsish.MessageProducer] = {}
+        if target is not None:
+            self._attach(target)
         self._consumer = open_source(session, source, arguments.selector, self._batch_size)
         self._sent_ids: set[str] = set()
         """IDs of the messages sent. One that comes back, say as a dead letter, ends the move to avoid a loop."""
@@ -250,6 +262,10 @@ class TransactedMove:
             moved.update(batch)
         if self._error is not None:
             raise self._error
+
+    def _attach(self, target: jmsish.Destination) -> None:
+        with self._lookup.reporting_creation(target):
+            self._producers[target] = self._session.create_producer(target)
 
     def _move_batch(self, size: int) -> tuple[Counter[str], bool]:
         """Receive and send up to ``size`` messages. Return the count per target, and whether to continue."""
@@ -295,7 +311,7 @@ class TransactedMove:
             queue = jmsish.Queue(name)
             try:
                 if queue not in self._producers:
-                    self._producers[queue] = self._session.create_producer(queue)
+                    self._attach(queue)
                 return queue
             except jmsish.InvalidDestinationError as error:
                 problem = f"no longer exists ({error})"

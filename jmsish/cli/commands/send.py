@@ -34,6 +34,7 @@ examples:
 A destination is queue://NAME or topic://NAME; a bare name is a queue.
 With --json, a string becomes a TextMessage, a flat object a MapMessage, a flat array a StreamMessage, a nested value
 an ObjectMessage, {"base64": "..."} a BytesMessage, and null a message without a body.
+To send JSON text instead, as Python's send(json=...) does and a Worker's typed handlers expect, omit --json.
 Property types: string (default), boolean, byte, short, int, long, float, double.
 Headers: type, correlation-id, reply-to, content-type, content-encoding, priority, time-to-live (seconds),
 delivery-delay (seconds), delivery-mode (persistent or non-persistent).

@@ -46,7 +46,8 @@ def configure(parser: OneLineParser) -> None:
         ("list", list_users, "list the users and their credential types"),
     ):
         subparser = add_subparser(actions, name, text)
-        subparser.set_command(action)
+        examples = [line for line in EPILOG.splitlines() if f"jmsish user {name} " in line]
+        subparser.set_command(action, epilog="\n".join(["examples:", *examples]))
         subparser.add_argument("file", metavar="FILE", help="users file (TOML)")
         if name != "list":
             subparser.add_argument("name", metavar="NAME", help="name of the user")

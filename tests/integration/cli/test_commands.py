@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 import jmsish
-from jmsish.cli.main import main
+from jmsish.cli.main import COMMANDS, main
 from tests.support.cli.commands import Run, RunFailing
 from tests.support.jms.foreign import ForeignClient
 from tests.support.relay import vacant_port
@@ -196,7 +196,7 @@ def test_debug_shows_the_traceback(capfd: pytest.CaptureFixture[str]) -> None:
     assert "Traceback" in error and error.splitlines()[-1].startswith("jmsish: ")
 
 
-@pytest.mark.parametrize("command", ["", "demo", "broker", "send", "receive", "browse"])
+@pytest.mark.parametrize("command", ["", *COMMANDS])
 def test_help_has_examples(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
         main([command, "--help"] if command else ["--help"])

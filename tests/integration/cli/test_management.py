@@ -19,7 +19,7 @@ def test_queue_and_topic_lifecycle(broker: jmsish.EmbeddedBroker, run: Run) -> N
     run("send", broker.url, "orders", stdin="a\nb\n")
     table = run("list", broker.url).splitlines()
     assert table[0].split()[:2] == ["queue", "depth"] and table[1].split()[:2] == ["orders", "2"]
-    assert [line.split()[0] for line in table[2:]] == ["exchange", *PREDECLARED, "prices"]
+    assert [line.split()[0] for line in table[2:]] == ["exchange", "prices"]
     entities = [json.loads(line) for line in run("list", broker.url, "--json").splitlines()]
     assert [(each["type"], each["name"]) for each in entities] == [
         ("queue", "orders"), *(("exchange", name) for name in (*PREDECLARED, "prices"))
@@ -27,7 +27,7 @@ def test_queue_and_topic_lifecycle(broker: jmsish.EmbeddedBroker, run: Run) -> N
     assert run("purge", broker.url, "orders") == "2 removed from queue://orders\n"
     run("delete", broker.url, "orders")
     run("delete", broker.url, "topic://prices")
-    assert [line.split()[0] for line in run("list", broker.url).splitlines()] == ["exchange", *PREDECLARED]
+    assert [line.split()[0] for line in run("list", broker.url, "*").splitlines()] == ["exchange", *PREDECLARED]
 
 
 def test_list_policy(run: Run) -> None:

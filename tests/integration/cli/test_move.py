@@ -22,12 +22,14 @@ def test_dead_letters_return_to_original_queue(broker: jmsish.EmbeddedBroker, ru
 
 def test_selector_and_count(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     dead_letter(broker, "red 1", "blue 2", "red 3", "red 4")
+    broker.declare_queue("kept")
     assert run("move", broker.url, "dead", "kept", "--selector", "colour = 'red'", "-n", "2") == "2 to queue://kept\n"
     assert bodies(broker, "kept") == ["red 1", "red 3"] and bodies(broker, "dead") == ["blue 2", "red 4"]
 
 
 def test_batches_keep_order(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("send", broker.url, "q", stdin="".join(f"{number}\n" for number in range(25)))
+    broker.declare_queue("r")
     assert run("move", broker.url, "q", "r", "--batch", "10") == "25 to queue://r\n"
     assert bodies(broker, "r") == [str(number) for number in range(25)]
 
@@ -52,6 +54,7 @@ def test_expiration_is_kept(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     with jmsish.connect(broker.url) as connection:
         session = connection.create_session()
         session.create_producer(session.create_queue("q")).send("mayfly", time_to_live=3600)
+    broker.declare_queue("r")
     run("move", broker.url, "q", "r")
     (message,) = broker.queue("r").messages()
     assert 3590_000 < message.jms_expiration - message.jms_timestamp <= 3600_000
@@ -78,6 +81,7 @@ def test_move_stops_at_deleted_original_queue(broker: jmsish.EmbeddedBroker, run
     assert status == 1 and "no longer exists" in output and "--selector \"JMSMessageID = 'ID:" in output
     assert bodies(broker, "orders") == ["red 1", "blue 2"] and bodies(broker, "dead") == ["lost", "red 3"]
     selector = output.split('--selector "')[1].split('"')[0]
+    broker.declare_queue("kept")
     assert run("move", broker.url, "dead", "kept", "--selector", selector) == "1 to queue://kept\n"
     assert run("move", broker.url, "dead") == "1 to queue://orders\n"
 
@@ -112,6 +116,7 @@ def other():
 def test_to_url_keeps_content_and_order(broker, other, run):
     extras = ("--header", "priority=7", "--header", "correlation-id=c", "--property", "n:long=1")
     run("send", broker.url, "q", "--json", *extras, stdin='{"a": [1]}\n"b"\n"c"\n')
+    other.declare_queue("q")
     assert run("move", broker.url, "q", "--to-url", other.url, "-n", "2") == "2 to queue://q\n"
     assert (bodies(other, "q"), bodies(broker, "q")) == ([{"a": [1]}, "b"], ["c"])
     first = next(other.queue("q").messages())
@@ -151,6 +156,7 @@ def test_malformed_message_stops_the_move_and_stays_queued(broker, run, run_fail
     with ForeignClient(SimpleNamespace(listener=broker.listen())) as client:
         client.put("q", malformed)
     run("send", broker.url, "q", "-m", "b")
+    broker.declare_queue("r")
     move = ("move", broker.url, "q", "r", *(("--to-url", broker.url) if remote else ()))
     status, error = run_failing(*move)
     assert status == 1 and "--include-unreadable" in error
@@ -178,8 +184,45 @@ def test_to_url_onto_same_queue_terminates(broker, run, run_failing):
 def test_target_has_separate_credentials(broker, run, run_failing, monkeypatch):
     run("send", broker.url, "q", "-m", "a")
     with jmsish.EmbeddedBroker(config={"users": {"ann": {"password": "secret"}}}) as target:
+        target.declare_queue("q")
         command = ("move", broker.url, "q", "--to-url", target.listen().url)
         assert run_failing(*command, "--username", "ann", "--password", "secret")[0] == 1
         monkeypatch.setenv("JMSISH_TO_PASSWORD", "secret")
         run(*command, "--to-username", "ann")
         assert bodies(target, "q") == ["a"]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_mistyped_source_is_not_created(broker, run_failing, remote):
+    broker.declare_queue("orders.dead")
+    status, line = run_failing("move", broker.url, "ordres.dead", "new", *(("--to-url", broker.url) if remote else ()))
+    assert (status, line) == (1, "jmsish: no such queue: 'ordres.dead'; did you mean 'orders.dead'?\n")
+    assert [queue.name for queue in broker.queues()] == ["orders.dead"]
+
+
+@pytest.mark.parametrize("remote", [False, True])
+def test_created_target_is_reported(broker, run, run_failing, remote):
+    run("send", broker.url, "dead", "-m", "a")
+    broker.declare_queue("orders")
+    status, line = run_failing("move", broker.url, "dead", "ordres", *(("--to-url", broker.url) if remote else ()))
+    assert (status, line) == (0, "jmsish: created the queue 'ordres', which did not exist; did you mean 'orders'?\n")
+    assert bodies(broker, "ordres") == ["a"]
+
+
+def test_recreated_original_queue_is_reported(broker, run_failing):
+    dead_letter(broker, "red 1")
+    broker.delete_queue("orders")
+    assert run_failing("move", broker.url, "dead") == (0, "jmsish: created the queue 'orders', which did not exist\n")
+
+
+def test_exchange_as_target_is_not_reported_as_created(broker, run):
+    run("send", broker.url, "q", "-m", "a")
+    assert run("move", broker.url, "q", "amq.fanout") == "1 to queue://amq.fanout\n"
+
+
+def test_move_works_without_permission_to_manage(run):
+    group = {"users": ["*"], "remote_hosts": ["*"], "sources": ["q"], "targets": ["q", "r"], "may_manage": False}
+    config = {"queues": {"q": {}, "r": {}}, "vhosts": {"$default": {"groups": {"all": group}}}}
+    with jmsish.EmbeddedBroker(config=config) as broker:
+        run("send", broker.url, "q", "-m", "a")
+        assert run("move", broker.url, "q", "r") == "1 to queue://r\n"

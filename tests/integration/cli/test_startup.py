@@ -6,7 +6,7 @@ import sys
 PROGRAM = """
 import contextlib, sys
 from jmsish.cli.main import main
-for command in ("", "send", "receive", "browse", "move", "list", "bind", "freeze", "topology", "check", "doctor"):
+for command in ("", *"send receive browse move list purge top bind freeze topology check doctor".split()):
     with contextlib.suppress(SystemExit):
         main([*command.split(), "--help"])
     unwanted = {"asyncio", "jmsish.broker", "jmsish.cli.commands.broker"} & sys.modules.keys()
