@@ -196,6 +196,7 @@ class ClientConsumer:
         if self._is_durable and destination.is_temporary:
             raise InvalidDestinationError(f"{subscription} cannot use the temporary topic {destination}")
         self.session.connection.temporary.check_consumable(destination)
+        vendor_of(self.session.connection.profile).check_source(destination)
         for feature, is_needed in (
             (SELECTORS, self.selector is not None or self.no_local),
             (SHARED, subscription is not None and subscription.shared),

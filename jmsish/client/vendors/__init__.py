@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from jmsish.client.redelivery import Requeue
 from jmsish.client.vendors import activemq, artemis, rabbitmq_redelivery, rabbitmq_streams, servicebus, servicebus_locks
 from jmsish.codec.states import AmqpError
+from jmsish.destination import Destination
 from jmsish.engine.link import Link
 from jmsish.profiles import Profile
 
@@ -27,6 +28,8 @@ class Vendor:
 
     redelivery: Callable[[ClientConsumer], Requeue] = _redelivery_for_profile
     """Creates the redelivery algorithm for a consumer whose link has just attached."""
+    check_source: Callable[[Destination], None] = lambda destination: None
+    """Raises `UnsupportedFeatureError` for a destination that the client cannot consume from."""
     source_filters: Callable[[ClientConsumer], dict[str, Any]] = lambda consumer: {}
     """Returns the filters that a consumer's next attach needs, besides those of JMS."""
     is_stream: Callable[[Link], bool] = lambda link: False
@@ -59,6 +62,7 @@ _VENDORS = {
     ),
     "servicebus": Vendor(
         redelivery=servicebus_locks.PeekLock,
+        check_source=servicebus.check_source,
         refusal_hint=servicebus.session_hint,
         transaction_scope=servicebus.TransactionScope,
         needs_data_body=True,
