@@ -56,8 +56,9 @@ def samples():
                 yield "partly read", received
         yield "destinations", [queue, session.create_temporary_queue(), session.create_temporary_topic()]
     for name in jmsish.errors.__all__:
-        if name.endswith("Error") and name != "NumberFormatError":
+        if name.endswith("Error") and name not in ("NumberFormatError", "RemoteError"):
             yield name, getattr(jmsish, name)("failed", condition="amqp:not-found", info={Symbol("key"): 1})
+    yield "RemoteError", jmsish.RemoteError("failed", "ValueError")
     yield "in doubt", jmsish.TransactionInDoubtError("lost", sent=2, last_sent_id="ID:1")
     yield "options", parse_url("failover:(amqp://u:p@a)", randomize=True, send_timeout=3, proxy="http://v:q@b:1")
     yield "factory", jmsish.ConnectionFactory("vm://pickled", client_id="worker")

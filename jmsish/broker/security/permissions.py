@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from jmsish._deprecation import warn_deprecated
 from jmsish.broker.common.names import MANAGEMENT
 
 
@@ -68,6 +69,11 @@ class Permissions:
         ``is_allowed`` is ``sources`` if the peer wants to receive from the node, or ``targets`` if it wants to send.
         """
         return self.may_administer or (self.may_manage and is_allowed(MANAGEMENT))
+
+    def may_ask_management(self, decision: Callable[[str], bool]) -> bool:
+        """Deprecated. Use ``may_use_management``."""
+        warn_deprecated("may_ask_management", "use may_use_management")
+        return self.may_use_management(decision)
 
 
 PERMISSIVE: Final = Permissions()

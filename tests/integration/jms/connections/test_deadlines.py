@@ -8,7 +8,6 @@ import pytest
 
 import jmsish
 from jmsish import aio
-from jmsish._api.context import ContextGroup
 from jmsish.errors import OperationTimeoutError, TransactionRolledBackError
 from tests.support.drivers.mute import MutableProxy
 from tests.support.jms.api import API_VARIANTS
@@ -123,7 +122,7 @@ async def test_ending_a_transaction_on_a_silent_network_has_one_deadline(api, ne
 async def test_context_close_shares_one_deadline_between_session_and_connection(api, network):
     connection = await api.connect(network.url)
     context_class = jmsish.JMSContext if isinstance(connection, Blocking) else aio.JMSContext
-    context = context_class(raw(connection), jmsish.AcknowledgeMode.AUTO, ContextGroup())
+    context = context_class(raw(connection), jmsish.AcknowledgeMode.AUTO)
     await resolve(context.create_consumer("q"))
     network.mute()
     shorten(connection, "close_timeout")
