@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import inspect
+import json
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,7 +15,12 @@ from typing import Any, Union, get_args, get_origin, get_type_hints
 from jmsish.app.context import ListenerContext, OutgoingMessage, snapshot_message
 from jmsish.errors import MessageFormatError
 from jmsish.message import Message, TextMessage, json_message
+from jmsish.message.content_types import is_compressed
+from jmsish.message.json_decoder import TypedDecoder
 from jmsish.message.received_copy import copy_as_received
+
+_STRING_KINDS = frozenset({"str", "bytes", "literal", "enum", "uuid", "url"})
+"""The pydantic schema types for which a plain text body is as good as a JSON string."""
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format
@@ -109,19 +115,17 @@ def _decoder_for(target: object) -> Callable[[Message], object]:
         return partial(_as_message, classes)
     if classes and all(each in (str, bytes) for each in classes):
         return partial(_as_text_or_bytes, members)
-    if target == dict[str, Any]:
-        target = dict  # needs no pydantic
+    if target in (dict, list, dict[str, Any]):  # these need no pydantic
+        return partial(_as_json, list if target is list else dict)
     # Report a missing pydantic or an unsupported type now, instead of dead-lettering every message.
     try:
-        TextMessage("").json(target)
-    except MessageFormatError:
-        pass
+        decoder = TypedDecoder(target)
     except (TypeError, RuntimeError) as error:
         raise TypeError(
             f"cannot decode JSON as {target!r}: annotate the first parameter with Message, str, bytes, dict, "
-            "a dataclass or a pydantic model"
+            "a dataclass or a pydantic 2 model"
         ) from error
-    return partial(_as_json, target)
+    return partial(_as_string_type if decoder.kinds <= _STRING_KINDS else _as_json, decoder)
 
 
 def _as_message(classes: tuple[type, ...], message: Message) -> object:
@@ -146,6 +150,27 @@ def _as_json(target: object, message: Message) -> object:
     if type(message) is not TextMessage and isinstance(body := message.body, (dict, list)):
         return copy.deepcopy(body) if type(body) is target else json_message(body).json(target)
     return message.json(target)
+
+
+def _as_string_type(decoder: TypedDecoder, message: Message) -> object:
+    """Decode a type such as a ``NewType`` of ``str``: as JSON if the body is a JSON string or null, else as it is."""
+    body = message.body
+    try:
+        return message.json(decoder)
+    except MessageFormatError:
+        if message.content_encoding and is_compressed(message.content_encoding):
+            raise
+        # A JSON string that fails validation must not pass as text because of its quotes.
+        with suppress(MessageFormatError):
+            body = parsed if isinstance(parsed := message.json(), str) else body
+    try:
+        if body is None or (isinstance(body, bytes) and "bytes" in decoder.kinds):
+            return decoder.validate_python(body)
+        if isinstance(body, (str, bytes)):
+            return decoder.decode(json.dumps(body if isinstance(body, str) else body.decode()))
+    except ValueError as error:
+        raise MessageFormatError(f"the body does not match the handler's annotation: {error}") from error
+    raise MessageFormatError(f"the handler expects text or bytes, but the body has type {type(body).__name__}")
 
 
 def create_reply(request: Message, result: object) -> OutgoingMessage | None:

@@ -179,11 +179,13 @@ def json_message(value: object) -> TextMessage:
     """Create a TextMessage with a JSON body and the content type ``application/json``.
 
     Args:
-        value: JSON values, dataclasses and pydantic models, nested in any way. Dates and times become ISO 8601
-            strings, ``Decimal`` and ``UUID`` become strings, sets become arrays, and enums become their values.
+        value: JSON values, dataclasses and pydantic models, nested in any way. Dates, times and durations become
+            ISO 8601 strings; ``Decimal``, ``UUID``, paths and IP addresses become strings; sets become arrays; and
+            enums become their values.
 
     Raises:
-        MessageFormatError: The value contains another type, NaN, infinity or a circular reference.
+        MessageFormatError: The value contains another type, NaN, infinity, a secret or a circular reference, or a
+            field that would be decoded as another value.
     """
     message = TextMessage(json_body.dumps(value))
     message._content_type = "application/json"

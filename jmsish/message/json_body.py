@@ -1,61 +1,39 @@
-"""Encode and decode JSON message bodies. Decoding into a type is delegated to pydantic."""
+"""Convert between message bodies and JSON values, reporting every failure as ``MessageFormatError``."""
 
 from __future__ import annotations
 
-import dataclasses
 import json
 import zlib
-from collections.abc import Callable, Mapping
-from datetime import date, time
-from decimal import Decimal
-from enum import Enum
-from functools import lru_cache
 from gzip import GzipFile
 from io import BytesIO
 from typing import Any
-from uuid import UUID
 
 from jmsish.errors import MessageFormatError
+from jmsish.message import json_encoder
 from jmsish.message.content_types import charset_of, decode_text, is_compressed
+from jmsish.message.json_decoder import TypedDecoder, decoder_for
 
 MAX_DECOMPRESSED_BYTES = 16 << 20
-
-
-def _to_json_value(value: Any) -> Any:
-    if not isinstance(value, type):
-        if hasattr(value, "model_dump"):
-            # pydantic reads fields by alias, so write them by alias too.
-            return value.model_dump(mode="json", by_alias=True)
-        if dataclasses.is_dataclass(value):
-            return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    if isinstance(value, (date, time)):
-        return value.isoformat()
-    if isinstance(value, (Decimal, UUID)):
-        return str(value)
-    if isinstance(value, Enum):
-        return value.value
-    if isinstance(value, Mapping):
-        return dict(value)
-    if isinstance(value, (set, frozenset)):
-        return list(value)
-    raise TypeError(f"unsupported type {type(value).__name__}; use JSON values, dataclasses or pydantic models")
-
-
-_ENCODER = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_to_json_value)
 
 
 def dumps(value: object) -> str:
     """Serialise a value as compact JSON, or raise MessageFormatError."""
     try:
-        return _ENCODER.encode(value)
+        text = json_encoder.encode(value)
+        if not text.isascii():
+            text.encode()  # an unpaired surrogate has no UTF-8 form
     except (TypeError, ValueError, RecursionError) as error:
         raise MessageFormatError(f"cannot encode the body as JSON: {error}") from error
+    return text
 
 
 def loads(text: str, target: Any) -> Any:
-    """Parse JSON, converting it to the type ``target`` unless that is None."""
-    is_container = target in (dict, list)
-    parse = json.loads if target is None or is_container else _typed_parser(target)
+    """Parse JSON, converting it to ``target`` unless that is None. The target is a type or its decoder."""
+    is_container = target is dict or target is list
+    if target is None or is_container:
+        parse: Any = json.loads
+    else:
+        parse = (target if isinstance(target, TypedDecoder) else decoder_for(target)).decode
     try:
         value = parse(text.removeprefix("\ufeff"))
     except (ValueError, RecursionError) as error:
@@ -63,15 +41,6 @@ def loads(text: str, target: Any) -> Any:
     if is_container and not isinstance(value, target):
         raise MessageFormatError(f"the JSON body has type {type(value).__name__}: expected {target.__name__}")
     return value
-
-
-@lru_cache(maxsize=256)
-def _typed_parser(target: Any) -> Callable[[str], Any]:
-    try:
-        from pydantic import TypeAdapter
-    except ImportError as error:
-        raise ImportError("decoding JSON into a type requires pydantic 2: pip install 'jmsish[pydantic]'") from error
-    return TypeAdapter(target).validate_json
 
 
 def bytes_to_text(data: bytes, content_type: str | None, content_encoding: str | None, max_bytes: int) -> str:

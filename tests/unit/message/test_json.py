@@ -77,7 +77,7 @@ def test_type_mismatch_is_explained(target, detail):
 def test_only_typed_decoding_needs_pydantic(monkeypatch):
     monkeypatch.setitem(sys.modules, "pydantic", None)
     assert BytesMessage(b"\xef\xbb\xbf[1]").json(list) == [1]
-    with pytest.raises(ImportError, match=r"jmsish\[pydantic\]"):
+    with pytest.raises(ImportError, match="pip install.*pydantic"):
         TextMessage("[]").json(tuple[Order, ...])
 
 

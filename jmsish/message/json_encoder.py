@@ -1,0 +1,327 @@
+"""Encode a value as JSON that decodes to the same value, or refuse it.
+
+A model, or a dataclass that uses pydantic's aliases or serializers, is written by pydantic. Other dataclasses are
+written here, so that they need no pydantic. The result is then compared with the value, to find what was masked or
+dropped. No validator of the application runs, and its own serializers are trusted.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import math
+import sys
+from collections import deque
+from collections.abc import Mapping
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from pathlib import PurePath
+from typing import Any, NamedTuple
+from uuid import UUID
+
+from jmsish.message.json_schema import OBJECTS, Field, Node, Schema, function_module, put_at
+
+_SIMPLE = frozenset({str, int, bool, type(None), Decimal, UUID, date})
+_SEQUENCES = (list, tuple, set, frozenset, deque)
+_MINUTE = timedelta(minutes=1)
+_LIBRARIES = sys.stdlib_module_names | {"pydantic"}
+_OWN_JSON_TYPE = frozenset({"str", "int", "float", "bool", "none", "literal", "list", "nullable", "union"})
+"""If a union consists of these schema types, JSON tells its members apart."""
+
+
+def _to_json_value(value: Any) -> Any:
+    """Convert a value that the ``json`` module does not know."""
+    if not isinstance(value, type) and (hasattr(value, "model_dump") or dataclasses.is_dataclass(value)):
+        return _dump_object(value)
+    if isinstance(value, (date, time)):
+        return value.isoformat()
+    if isinstance(value, (Decimal, UUID, PurePath, IPv4Address, IPv6Address, IPv4Network, IPv6Network)):
+        return str(value)
+    if isinstance(value, timedelta):
+        size = abs(value)
+        fraction = f".{size.microseconds:06}".rstrip("0") if size.microseconds else ""
+        return f"{'-' if value.days < 0 else ''}P{size.days}DT{size.seconds}{fraction}S"
+    if isinstance(value, Enum):
+        return value.value
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, _SEQUENCES):
+        return list(value)
+    if hasattr(value, "get_secret_value"):
+        raise _secret_error(value)
+    raise TypeError(f"unsupported type {type(value).__name__}; use JSON values, dataclasses or pydantic 2 models")
+
+
+encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_to_json_value).encode
+"""Return compact JSON text, or raise TypeError or ValueError."""
+
+
+def _secret_error(secret: object) -> ValueError:
+    return ValueError(
+        f"a {type(secret).__name__} would arrive masked: send its get_secret_value(), or exclude the field"
+    )
+
+
+def _dump_object(value: Any) -> Any:
+    layout = _layout_of(value.__class__)
+    if hasattr(value, "model_dump"):
+        data = value.model_dump(mode="json", by_alias=True)
+    elif layout is not None and layout.is_customised:
+        data = layout.schema.adapter.dump_python(value, mode="json", by_alias=True, warnings=False)
+    else:
+        data = {field.name: _dump_field(getattr(value, field.name)) for field in dataclasses.fields(value)}
+        if layout is not None:
+            layout.check_fields(value, data)
+        return data
+    secrets: list[Any] = []
+    if layout is not None:
+        layout.compare(value, data, secrets)
+    for secret in secrets:
+        mask = getattr(secret, "_display", secret.__str__)()
+        if mask and encode(mask.decode() if isinstance(mask, bytes) else str(mask))[1:-1] in encode(data):
+            raise _secret_error(secret)
+    return data
+
+
+def _dump_field(value: Any) -> Any:
+    """Convert the bytes and keys in a dataclass field. JSON has neither, but the field's type can restore them."""
+    if type(value) in _SIMPLE:
+        return value
+    if isinstance(value, (bytes, bytearray)):
+        try:
+            return value.decode()
+        except UnicodeDecodeError:
+            raise ValueError("bytes must be UTF-8 text; annotate other data as pydantic's Base64Bytes") from None
+    if isinstance(value, Mapping):
+        data = {_dump_key(key): _dump_field(item) for key, item in value.items()}
+        _check_keys(value, data)
+        return data
+    return [_dump_field(item) for item in value] if isinstance(value, _SEQUENCES) else value
+
+
+def _dump_key(key: Any) -> Any:
+    if isinstance(key, str):
+        return key
+    if key is None or isinstance(key, (int, float)):
+        return encode(key)
+    return key if isinstance(key, tuple) else _dump_key(_dump_field(key) if type(key) is bytes else _to_json_value(key))
+
+
+def _check_keys(value: Mapping[Any, Any], data: dict[str, Any]) -> None:
+    if len(data) < len(value) and not all(isinstance(key, str) for key in value):
+        raise ValueError("two keys of a dict would become the same string")
+
+
+_UNKNOWN: Any = object()
+"""Stands for JSON that cannot be compared with the value, such as the output of the application's own serializer."""
+
+
+def _items_of(data: Any, cls: type[Any], count: int) -> Any:
+    """Return the JSON of each item of a container, which pydantic writes in order."""
+    if not isinstance(data, cls) or len(data) != count:
+        return [_UNKNOWN] * count
+    return data.values() if cls is dict else data
+
+
+class _UnionCheck(NamedTuple):
+    """Decodes one field again, because its JSON may match another member of a union."""
+
+    field: Field
+    validator: Any
+
+    def changes(self, value: Any, data: Any) -> bool:
+        try:
+            self.validator.validate_python(value, strict=True)
+            return not _is_same(value, self.validator.validate_json(encode(data)))
+        except ValueError:  # the value does not have the declared type, or the receiver will get an error
+            return False
+
+
+def _is_same(sent: Any, decoded: Any) -> bool:
+    """Compare two values. Objects need only have the same class, because their fields are checked separately."""
+    if hasattr(sent, "model_dump") or dataclasses.is_dataclass(sent):
+        return type(sent) is type(decoded)
+    if isinstance(sent, (list, tuple)):
+        return isinstance(sent, type(decoded)) and all(map(_is_same, sent, decoded))
+    if isinstance(sent, dict) and isinstance(decoded, dict):
+        return sent.keys() == decoded.keys() and all(_is_same(item, decoded[key]) for key, item in sent.items())
+    if isinstance(sent, (datetime, time)):  # a time that a zone repeats is not equal to any time in another zone
+        return isinstance(decoded, type(sent))
+    return bool(sent == decoded)
+
+
+class _Layout:
+    """What pydantic's schema says about the fields of one model or dataclass."""
+
+    def __init__(self, schema: Schema, node: Node) -> None:
+        cls = node["cls"]
+        self.schema = schema
+        self._name = cls.__name__
+        self._nested: dict[type, _Layout | None] = {}
+        self._is_root = bool(node.get("root_model"))
+        fields = [_root_field(node)] if self._is_root else schema.fields(node)
+        self._fields = [
+            each for each in fields if not each.node.get("serialization_exclude") and not each.node.get("init_only")
+        ]
+        self.is_customised = any(map(_uses_pydantic_features, schema.nodes(schema.root, stop_at=("model",))))
+        """Whether a dataclass must be written by pydantic."""
+        self._has_serializer = _has_own_serializer(node) or not _is_pydantic_module(
+            getattr(getattr(cls, "model_dump", None), "__module__", "pydantic")
+        )
+        self._serialized = {
+            each.name
+            for each in self._fields
+            if "serialization_exclude_if" in each.node
+            or any(map(_has_own_serializer, schema.nodes(each.node, stop_at=OBJECTS)))
+        }
+        # A serialization alias is a name chosen for other readers. It stays, and our decoder renames it if it can.
+        self._renamed = [
+            each
+            for each in self._fields
+            if each.is_misplaced
+            and not ("serialization_alias" in each.node and (each.is_required or each.can_be_renamed(fields)))
+        ]
+        self._ignored = [] if node.get("post_init") else [each for each in fields if each.node.get("init") is False]
+        config = node.get("config") or {}
+        self._union_checks = [
+            _UnionCheck(each, _validator_for(each, schema, config))
+            for each in self._fields
+            if _is_ambiguous(each, schema, config)
+        ]
+
+    def compare(self, value: Any, data: Any, secrets: list[Any]) -> None:
+        """Check the JSON ``data`` that pydantic wrote for ``value``, correct its keys, and collect the secrets."""
+        if self._is_root:
+            data = {"root": data}
+        is_comparable = isinstance(data, dict) and not self._has_serializer
+        for field in self._fields:
+            item_data = _UNKNOWN
+            if is_comparable and field.name not in self._serialized:
+                item_data = data.get(field.written, _UNKNOWN)
+                if item_data is _UNKNOWN and hasattr(value, "model_dump") and hasattr(value, field.name):
+                    raise ValueError(
+                        f"{self._name}.{field.name} would be left out, because the enclosing field is declared with a "
+                        f"base class: declare {self._name} there, or convert the value"
+                    )
+            self._compare_item(getattr(value, field.name, None), item_data, secrets)
+        for key, item in (getattr(value, "__pydantic_extra__", None) or {}).items():
+            self._compare_item(item, data.get(key, _UNKNOWN) if is_comparable else _UNKNOWN, secrets)
+        if is_comparable:
+            self.check_fields(value, data)
+            for field, item in [(each, data.pop(each.written)) for each in self._renamed if each.written in data]:
+                put_at(data, field.shortest_path, item)
+
+    def _compare_item(self, value: Any, data: Any, secrets: list[Any]) -> None:
+        if type(value) in _SIMPLE:
+            return
+        if isinstance(value, float):
+            if data is None and not math.isfinite(value):
+                raise ValueError(f"{value} is not a JSON number")
+        elif isinstance(value, (datetime, time)):
+            if isinstance(data, str) and (value.utcoffset() or _MINUTE) % _MINUTE:
+                raise ValueError(f"the UTC offset of {value} is not a whole number of minutes: convert it to UTC")
+        elif isinstance(value, Mapping):
+            if isinstance(data, dict):
+                _check_keys(value, data)
+            for (key, item), item_data in zip(value.items(), _items_of(data, dict, len(value)), strict=True):
+                if isinstance(key, str):
+                    key.encode()  # raises for an unpaired surrogate, which pydantic has replaced
+                self._compare_item(key, _UNKNOWN, secrets)
+                self._compare_item(item, item_data, secrets)
+        elif isinstance(value, _SEQUENCES):
+            for item, item_data in zip(value, _items_of(data, list, len(value)), strict=True):
+                self._compare_item(item, item_data, secrets)
+        elif hasattr(value, "get_secret_value"):
+            secrets.append(value)
+        elif (layout := self._nested_layout(value.__class__)) is not None:
+            layout.compare(value, data, secrets)
+
+    def _nested_layout(self, cls: type) -> _Layout | None:
+        """Return the layout of a field's value. A plain dataclass takes its aliases from the enclosing class."""
+        if cls not in self._nested:
+            node = None if hasattr(cls, "model_dump") else _node_of(cls, self.schema)
+            self._nested[cls] = _layout_of(cls) if node is None else _Layout(self.schema, node)
+        return self._nested[cls]
+
+    def check_fields(self, value: Any, data: dict[str, Any]) -> None:
+        """Raise ValueError if a field was written in full, but would be read as another value."""
+        for field in self._ignored:
+            default = field.node["schema"].get("default", _UNKNOWN)
+            if field.written in data and default is not _UNKNOWN and getattr(value, field.name) != default:
+                raise ValueError(f"{self._name}.{field.name} has init=False, so it would arrive as its default")
+        for check in self._union_checks:
+            name, key = check.field.name, check.field.written
+            if key in data and check.changes(getattr(value, name), data[key]):
+                raise ValueError(
+                    f"{self._name}.{name} would be read back as another value or type: narrow its annotation, add a "
+                    "discriminator or send a dict"
+                )
+
+
+@lru_cache(maxsize=1024)
+def _layout_of(cls: type) -> _Layout | None:
+    """Return the layout of a class, or None if pydantic is missing or cannot decode the class."""
+    if not (dataclasses.is_dataclass(cls) or hasattr(cls, "__pydantic_core_schema__")):
+        return None
+    try:
+        schema = Schema(cls)
+    except (ImportError, TypeError, RuntimeError):
+        return None
+    node = _node_of(cls, schema)
+    return None if node is None else _Layout(schema, node)
+
+
+def _node_of(cls: type, schema: Schema) -> Node | None:
+    nodes = schema.nodes(schema.root)
+    return next((each for each in nodes if each["type"] in OBJECTS and each.get("cls") is cls), None)
+
+
+def _root_field(node: Node) -> Field:
+    return Field("root", {"type": "model-field", "schema": node["schema"]}, "root", (("root",),))
+
+
+def _is_pydantic_module(module: str) -> bool:
+    return module.partition(".")[0] == "pydantic"
+
+
+def _has_own_serializer(node: Node) -> bool:
+    return not _is_pydantic_module(function_module(node.get("serialization") or {}) or "pydantic")
+
+
+def _uses_pydantic_features(node: Node) -> bool:
+    serializer = function_module(node.get("serialization") or {})
+    return (
+        (serializer is not None and not serializer.startswith("pydantic._internal"))
+        or node["type"] in ("url", "multi-host-url")
+        or any(node.get(key) for key in ("validation_alias", "serialization_alias", "serialization_exclude"))
+        or any(key.startswith("ser_json_") for key in node.get("config") or ())
+    )
+
+
+def _is_ambiguous(field: Field, schema: Schema, config: dict[str, Any]) -> bool:
+    """Return whether the field's JSON may decode to another value, and that can be tried without application code."""
+    own = list(schema.nodes(field.node["schema"], stop_at=OBJECTS))
+    has_union = any(
+        node["type"] == "union" and not _OWN_JSON_TYPE.issuperset(each["type"] for each in schema.nodes(node))
+        for node in own
+    )
+    has_mismatch = config.get("ser_json_bytes", "utf8") != config.get("val_json_bytes", "utf8")
+    if not (has_union or (has_mismatch and any(node["type"] == "bytes" for node in own))):
+        return False
+    return not any(node["type"] == "any" for node in own) and not any(
+        node.get("post_init")
+        or node.get("custom_init")
+        or _has_own_serializer(node)
+        or (function_module(node) or "pydantic").partition(".")[0] not in _LIBRARIES
+        for node in schema.nodes(field.node["schema"])
+    )
+
+
+def _validator_for(field: Field, schema: Schema, config: Any) -> Any:
+    from pydantic_core import SchemaValidator
+
+    node = field.node["schema"]
+    return SchemaValidator({**schema.root, "schema": node} if "definitions" in schema.root else node, config)

@@ -1,0 +1,452 @@
+"""A value that is sent as JSON is read back unchanged, or refused."""
+
+import dataclasses
+import enum
+import random
+import subprocess
+import sys
+import warnings
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Annotated, Any, Literal, NamedTuple, NewType
+from uuid import UUID
+
+import pydantic
+import pytest
+from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, Field, SecretBytes, SecretStr, create_model
+from pydantic.alias_generators import to_camel
+from typing_extensions import TypedDict
+
+from jmsish import BytesMessage, MessageFormatError, TextMessage
+from jmsish.app.handlers import Handler
+from jmsish.message import json_message
+
+LONG = "12345678901234567.89"
+OrderID = NewType("OrderID", str)
+
+
+class Colour(enum.Enum):
+    RED = "red"
+
+
+class Cat(BaseModel):
+    name: str = ""
+
+
+class Dog(BaseModel):
+    name: str = ""
+
+
+class Lion(Cat):
+    pride: int = 0
+
+
+class Point(NamedTuple):
+    label: str
+    x: Decimal
+
+
+class Totals(TypedDict):
+    net: Decimal
+
+
+def holder(annotation, default=..., **config):
+    return create_model("Holder", __config__=ConfigDict(**config), value=(annotation, default))
+
+
+def decode_for(annotation, message):
+    def handler(body): ...
+
+    handler.__annotations__ = {"body": annotation}
+    return Handler(handler).decode(message)
+
+
+# The seeded property test
+
+STRINGS = ["", "a", "5", "1.50", "null", '"q"', "2030-01-02", "\ufeffx", "é\U0001f600\n\\", "\x00", "\ud800", "red"]
+ZONES = [None, timezone.utc, timezone(timedelta(hours=-3, minutes=-30)), timezone(timedelta(seconds=3208))]
+SCALARS = [
+    (str, STRINGS),
+    (OrderID, STRINGS),
+    (int, [0, -1, 2**70]),
+    (bool, [True, False]),
+    (float, [0.1, -1e300, 5.0, float("inf")]),
+    (Decimal, [Decimal(LONG), Decimal("9.90"), Decimal("1E+30"), Decimal(5)]),
+    (bytes, [b"", b"abc", "é".encode(), b"\xff"]),
+    (date, [date(2030, 1, 2), date.min]),
+    (datetime, [datetime(2030, 1, 2, 3, 4, 5, micro, zone) for zone in ZONES for micro in (0, 60)]),
+    (time, [time(3, 4, 5, 60, zone) for zone in ZONES]),
+    (timedelta, [timedelta(0), timedelta(days=-400, microseconds=5), timedelta(days=3, seconds=86399.5)]),
+    (UUID, [UUID(int=7)]),
+    (Path, [Path("/a/b c"), Path()]),
+    (IPv4Address, [IPv4Address("127.0.0.1")]),
+    (Colour, [Colour.RED]),
+    (Literal["a", "b"], ["a", "b"]),
+    (SecretStr, [SecretStr("hunter2")]),
+    (SecretBytes, [SecretBytes(b"hunter2")]),
+    (Cat, [Cat(name="c")]),
+    (Dog, [Dog(name="d")]),
+]
+KEYS = [each for each in SCALARS if each[0] in (str, int, date, UUID, Colour, Decimal)]
+ALIASES = [
+    lambda name: {},
+    lambda name: {"alias": name.upper()},
+    lambda name: {"validation_alias": name.upper()},
+    lambda name: {"serialization_alias": name.upper()},
+    lambda name: {"validation_alias": name.upper(), "serialization_alias": f"out_{name}"},
+    lambda name: {"validation_alias": AliasChoices(name.upper(), f"old_{name}")},
+    lambda name: {"validation_alias": AliasPath("nested", name)},
+    lambda name: {"validation_alias": AliasPath(name.upper(), 0)},
+]
+CONFIGS = [{}, {}, {"alias_generator": to_camel}, {"populate_by_name": True}, {"ser_json_bytes": "base64"}]
+
+
+def draw(rng, depth):
+    """Return an annotation and a value of that type."""
+    shape = rng.randrange(9) if depth else 0
+    if shape < 3:
+        annotation, values = rng.choice(SCALARS)
+        return annotation, rng.choice(values)
+    if shape < 5:
+        return draw_object(rng, depth)
+    inner, value = draw(rng, depth - 1)
+    if shape == 5:
+        return inner | None, rng.choice([value, None])
+    if shape == 6:
+        other = rng.choice(SCALARS)[0]
+        return rng.choice([inner | other, other | inner]), value
+    if shape == 7:
+        key, keys = rng.choice(KEYS)
+        return dict[key, inner], {rng.choice(keys): value}
+    return rng.choice([(list[inner], [value, value]), (tuple[inner, int], (value, 1)), (deque[inner], deque([value]))])
+
+
+def draw_object(rng, depth):
+    drawn = {f"field_{letter}": draw(rng, depth - 1) for letter in "abc"[: rng.randint(1, 3)]}
+    values = {name: value for name, (_, value) in drawn.items()}
+    kind = rng.choice(["model", "dataclass", "aliased dataclass", "pydantic dataclass"])
+    aliases = ALIASES[:1] if kind == "dataclass" else ALIASES
+    # Every field has a default, so that an ignored key is a silent change and not an error.
+    fields = {name: (Annotated[each[0], Field(**rng.choice(aliases)(name))], None) for name, each in drawn.items()}
+    if kind == "model":
+        cls = create_model("Model", __config__=ConfigDict(**rng.choice(CONFIGS)), **fields)
+        value = cls.model_construct()
+    else:
+        cls = dataclasses.make_dataclass("Data", [(name, *each) for name, each in fields.items()])
+        cls = pydantic.dataclasses.dataclass(cls) if kind == "pydantic dataclass" else cls
+        value = object.__new__(cls)
+    value.__dict__.update(values)
+    return cls, value
+
+
+def plain(value):
+    """Return a form whose equality ignores pydantic's record of the fields that were set."""
+    if isinstance(value, BaseModel) or dataclasses.is_dataclass(value):
+        return type(value), plain(value.__dict__)
+    if isinstance(value, dict):
+        return {key: plain(item) for key, item in value.items()}
+    return (type(value), [plain(item) for item in value]) if isinstance(value, (list, tuple, deque)) else value
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_value_round_trips_or_is_refused(seed):
+    rng, arrived = random.Random(seed), 0
+    for _ in range(100):
+        cls, value = draw_object(rng, rng.randint(1, 3))
+        try:
+            message = json_message(value)
+            decoded = message.json(cls)
+        except MessageFormatError as error:
+            assert "hunter2" not in str(error)
+            continue
+        assert plain(decoded) == plain(value), (message.text, cls.__annotations__)
+        arrived += 1
+    assert arrived >= 40
+
+
+# Aliases
+
+
+@pytest.mark.parametrize("kind", ["model", "dataclass", "pydantic dataclass"])
+@pytest.mark.parametrize(
+    ("alias", "text"),
+    [
+        ({"alias": "unitCount"}, '{"unitCount":5}'),
+        ({"validation_alias": "unitCount"}, '{"unitCount":5}'),
+        ({"validation_alias": AliasChoices("a", "b")}, '{"a":5}'),
+        ({"validation_alias": AliasPath("unit", "count")}, '{"unit":{"count":5}}'),
+        ({"serialization_alias": "unitCount"}, '{"unitCount":5}'),
+    ],
+    ids=str,
+)
+def test_an_aliased_field_keeps_its_value(kind, alias, text):
+    if kind == "model":
+        cls = holder(int, Field(1, **alias))
+    else:
+        cls = dataclasses.make_dataclass("Data", [("value", Annotated[int, Field(**alias)], 1)])
+        cls = pydantic.dataclasses.dataclass(cls) if kind == "pydantic dataclass" else cls
+    value = cls()
+    value.value = 5
+    assert json_message(value).text == text
+    assert json_message([value]).json(list[cls])[0].value == 5
+
+
+# Refusals
+
+
+@dataclass
+class Login:
+    token: Any
+
+
+@dataclass
+class Counter:
+    count: int = dataclasses.field(init=False, default=0)
+
+
+def counted():
+    counter = Counter()
+    counter.count = 5
+    return counter
+
+
+SECRET = SecretStr("hunter2")
+REFUSED = {
+    "bare secret": ({"a": SECRET}, "masked"),
+    "secret in a dataclass": (Login([SECRET]), "masked"),
+    "secret in a model": (holder(SecretStr)(value=SECRET), "masked"),
+    "secret bytes": (holder(SecretBytes)(value=b"hunter2"), "masked"),
+    "secret in Any": (holder(Any)(value={"a": Login(SECRET)}), "masked"),
+    "secret as an extra": (holder(int, extra="allow")(value=1, other=SECRET), "masked"),
+    "secret in a root model": (pydantic.RootModel[list[SecretStr]]([SECRET]), "masked"),
+    "infinity in Any": (holder(Any)(value=[float("inf")]), "inf"),
+    "subclass": (holder(Cat)(value=Lion(pride=1)), "Lion.pride"),
+    "union of scalars": (holder(str | date)(value=date(2030, 1, 2)), "Holder.value"),
+    "union of models": (holder(Cat | Dog)(value=Dog()), "Holder.value"),
+    "colliding keys": (Login({1: "a", "1": "b"}), "keys"),
+    "init=False": (counted(), "init=False"),
+    "binary data": (Login(b"\xff"), "UTF-8"),
+    "surrogate": ("\ud800", "surrogate"),
+}
+
+
+@pytest.mark.parametrize(("value", "reason"), REFUSED.values(), ids=REFUSED)
+def test_a_value_that_would_change_is_refused(value, reason):
+    with pytest.raises(MessageFormatError, match=reason) as caught:
+        json_message(value)
+    assert "hunter2" not in str(caught.value)
+
+
+# Output that is chosen on purpose
+
+
+class Revealed(BaseModel):
+    token: SecretStr
+    hidden: SecretStr = Field(SECRET, exclude=True)
+    note: str = "*"
+
+    @pydantic.field_serializer("token", when_used="json")
+    def reveal(self, token):
+        return token.get_secret_value()
+
+
+class Compact(BaseModel):
+    pet: Cat
+    note: str | None = None
+
+    def model_dump(self, **options):
+        return super().model_dump(exclude_defaults=True, **options)
+
+
+class Square(BaseModel):
+    side: int
+
+    @pydantic.computed_field
+    def area(self) -> int:
+        return self.side**2
+
+
+@dataclass
+class Unsupported:
+    action: "Undefined"  # noqa: F821
+
+
+@dataclass
+class Stamped:
+    at: Annotated[datetime, Field(gt=datetime(2000, 1, 1, tzinfo=timezone.utc))]
+    tags: Sequence[str]
+    id: str | int
+
+
+NOON = datetime(2030, 1, 2, 12, tzinfo=timezone.utc)
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (Revealed(token="abc"), '{"token":"abc","note":"*"}'),
+        (Compact(pet=Cat()), '{"pet":{}}'),
+        (Square(side=2), '{"side":2,"area":4}'),
+        (Unsupported(1), '{"action":1}'),
+        (Stamped(NOON, ("a",), UUID(int=0)), f'{{"at":"2030-01-02T12:00:00+00:00","tags":["a"],"id":"{UUID(int=0)}"}}'),
+        (holder(dict[str, Any])(value={"at": NOON}), '{"value":{"at":"2030-01-02T12:00:00Z"}}'),
+        (holder(pydantic.SerializeAsAny[Cat])(value=Lion()), '{"value":{"name":"","pride":0}}'),
+        (holder(str | date)(value="2030-01-02"), '{"value":"2030-01-02"}'),
+        ({1: None}, '{"1":null}'),
+    ],
+    ids=lambda each: type(each).__name__,
+)
+def test_deliberate_output_is_kept(value, text):
+    assert json_message(value).text == text
+
+
+def test_sending_runs_no_validator():
+    calls = []
+    cls = holder(Annotated[date, pydantic.AfterValidator(lambda value: calls.append(value) or value)] | int)
+    json_message(cls(value=date(2030, 1, 2)))
+    assert len(calls) == 1
+
+
+def test_dataclasses_are_sent_without_pydantic():
+    source = """
+import dataclasses, datetime, pathlib, sys
+sys.modules["pydantic"] = None
+from jmsish.message import json_message
+Job = dataclasses.make_dataclass("Job", ["limit", "file", "data"])
+print(json_message(Job(datetime.timedelta(days=1, seconds=1.5), pathlib.PurePosixPath("/a"), [b"x"])).text)
+"""
+    output = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True, check=True).stdout
+    assert output.strip() == '{"limit":"P1DT1.5S","file":"/a","data":["x"]}'
+
+
+# Decimal
+
+
+class Card(BaseModel):
+    kind: Literal["card"]
+    amount: Decimal
+
+
+class Note(BaseModel):
+    kind: Literal["note"]
+    amount: Any
+
+
+class Tree(BaseModel):
+    amount: Decimal
+    children: "list[Tree | Branch]" = []
+
+
+class Branch(Tree):
+    pass
+
+
+@pytest.mark.parametrize("number", [LONG, "1.123456789012345678", "9.90", "1E+400", "-0.0", "1" * 40])
+@pytest.mark.parametrize(
+    ("annotation", "text", "pick"),
+    [
+        (Decimal, "%s", lambda value: value),
+        (Decimal | None, "%s", lambda value: value),
+        (Annotated[Decimal, Field(strict=True)], "%s", lambda value: value),
+        (Sequence[Decimal], "[1, %s]", lambda value: value[1]),
+        (tuple[float, Decimal], "[0.5, %s]", lambda value: value[1]),
+        (Mapping[str, list[Decimal]], '{"a": [%s]}', lambda value: value["a"][0]),
+        (Point, '["a", %s]', lambda value: value.x),
+        (Totals, '{"net": %s}', lambda value: value["net"]),
+        (holder(Decimal, Field(alias="V"), strict=True), '{"V": %s}', lambda value: value.value),
+        (pydantic.RootModel[Decimal], "%s", lambda value: value.root),
+        (Note | Card, '{"kind": "card", "amount": %s}', lambda value: value.amount),
+        (Annotated[Note | Card, Field(discriminator="kind")], '{"kind":"card","amount":%s}', lambda each: each.amount),
+        (Tree, '{"amount": 1, "children": [{"amount": %s}]}', lambda value: value.children[0].amount),
+    ],
+)
+def test_a_number_reaches_a_decimal_exactly(annotation, text, pick, number):
+    assert repr(pick(TextMessage(text % number).json(annotation))) == repr(Decimal(number))
+
+
+def test_other_fields_still_get_floats():
+    decoded = TextMessage(f"[{LONG}, {LONG}, {LONG}, {LONG}]").json(tuple[Decimal, float, Any, Decimal | float])
+    assert [type(each) for each in decoded] == [Decimal, float, float, float]
+
+
+def test_a_number_is_not_taken_for_a_string():
+    with pytest.raises(MessageFormatError, match="valid string"):
+        TextMessage("[1.5, 1.5]").json(tuple[Decimal, str])
+
+
+def test_a_union_with_a_string_takes_a_number_only_if_it_stays_exact():
+    assert TextMessage("1.5").json(Decimal | str) == Decimal("1.5")
+    with pytest.raises(MessageFormatError, match="exactly"):
+        TextMessage(LONG).json(Decimal | str)
+
+
+def test_a_validator_gets_a_float_unless_digits_would_be_lost():
+    seen = []
+    annotation = list[Annotated[Decimal, pydantic.BeforeValidator(lambda value: seen.append(value) or value)]]
+    assert TextMessage(f"[1.50, {LONG}]").json(annotation) == [Decimal("1.5"), Decimal(LONG)]
+    assert seen == [1.5, LONG]
+
+
+def test_equal_types_do_not_share_a_decoder():
+    assert type(TextMessage('["5"]').json(list[int | float])[0]) is int
+    assert type(TextMessage('["5"]').json(list[float | int])[0]) is float
+
+
+def test_an_unhashable_annotation_decodes():
+    assert TextMessage("5").json(Annotated[int, {"unit": "kg"}]) == 5
+
+
+# Handler annotations
+
+Short = Annotated[str, Field(min_length=4)]
+
+
+@pytest.mark.parametrize("annotation", [OrderID, Annotated[str, "note"], OrderID | None], ids=str)
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [('"A-1"', "A-1"), ("A-1", "A-1"), ("17", "17"), ("", ""), ('{"a": 1}', '{"a": 1}'), ('"open', '"open')],
+)
+def test_a_string_type_takes_a_json_string_or_plain_text(annotation, body, expected):
+    assert decode_for(annotation, TextMessage(body)) == expected
+    assert decode_for(annotation, BytesMessage(body.encode())) == expected
+
+
+@pytest.mark.parametrize(
+    ("annotation", "message", "expected"),
+    [
+        (OrderID | None, TextMessage("null"), None),
+        (OrderID | None, TextMessage(), None),
+        (OrderID, TextMessage("null"), "null"),
+        (NewType("Blob", bytes), BytesMessage(b"\xff"), b"\xff"),
+        (Colour, TextMessage("red"), Colour.RED),
+        (UUID, TextMessage(str(UUID(int=1))), UUID(int=1)),
+    ],
+)
+def test_related_annotations_take_plain_bodies(annotation, message, expected):
+    assert decode_for(annotation, message) == expected
+
+
+@pytest.mark.parametrize("body", ["abc", '"abc"', None])
+def test_a_string_type_keeps_its_constraints(body):
+    with pytest.raises(MessageFormatError):
+        decode_for(Short, TextMessage(body))
+
+
+@pytest.mark.parametrize("annotation", [Callable, type[int], Unsupported], ids=str)
+def test_an_annotation_that_cannot_work_is_refused_at_registration(annotation):
+    with pytest.raises(TypeError, match="invalid handler"):
+        decode_for(annotation, None)
+
+
+@pytest.mark.parametrize("wrap", [lambda cls: cls, lambda cls: list[cls], lambda cls: cls | None])
+def test_a_pydantic_1_model_is_refused_at_registration(wrap):
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        v1 = pytest.importorskip("pydantic.v1")
+        with pytest.raises(TypeError, match="pydantic 2"):
+            decode_for(wrap(v1.create_model("Order", id=(int, ...))), None)
