@@ -13,7 +13,7 @@ from jmsish.client.errors import copy_error, error_from_peer, message_too_large,
 from jmsish.client.operations import Interrupted, Procedure, StepFuture, close_quietly, complete, fail
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
 from jmsish.client.send_tracker import Completion, SendContext
-from jmsish.client.vendors import rabbitmq
+from jmsish.client.vendors import rabbitmq, vendor_of
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source
 from jmsish.destination import Destination, wire_name
@@ -264,7 +264,7 @@ class ClientProducer:
         if not self.has_own_link:
             complete(self.attached)
             return
-        self._converts_bodies = connection.profile.name == "rabbitmq"
+        self._converts_bodies = vendor_of(connection.profile).needs_data_body
         address = self._reattach_policy.redirect_address or self.address
         name = connection.unique_name(f"sender:{address or ''}")
         with links.convert_attach_errors("the producer"):
