@@ -85,10 +85,15 @@ class BaseSession(FactoryMethods):
         return Deadline.for_request(self._core.connection).bound(procedure)
 
     def _commit(self, deadline: Deadline) -> Procedure[None]:
-        """Commit by ``deadline``. The wait for unconfirmed sends ends earlier, to leave time for rolling back."""
-        controller = self._core.transaction()
-        if controller.unconfirmed:
-            yield from deadline.early().bound(controller.wait_for_sends())
+        """Return the procedure that commits by ``deadline``."""
+        controller = self._core.controller
+        if controller is not None and controller.unconfirmed:
+            return self._confirm_and_commit(deadline)
+        return deadline.bound(self._core.commit())
+
+    def _confirm_and_commit(self, deadline: Deadline) -> Procedure[None]:
+        """Wait for unconfirmed sends, leaving time to roll back if they stay so, and commit."""
+        yield from deadline.early().bound(self._core.transaction().wait_for_sends())
         yield from deadline.bound(self._core.commit())
 
     def _schedule_flush(self) -> None:

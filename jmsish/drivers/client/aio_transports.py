@@ -191,6 +191,14 @@ class AsyncSocket(asyncio.Protocol):
     def close(self) -> None:
         if self._transport is not None:
             self._transport.close()
+            if self._lost is not None and not self._lost.done() and self._transport.get_write_buffer_size():
+                # asyncio would keep the socket, and any blocked sender, until the peer has read everything.
+                timer = self._driver.loop.call_later(CLOSE_WAIT, self._cut_unless_lost)
+                self._lost.add_done_callback(lambda _: timer.cancel())
+
+    def _cut_unless_lost(self) -> None:
+        if self._lost is not None and not self._lost.done():
+            self.cut()
 
     async def closed(self) -> None:
         if self._transport is not None and self._lost is not None:

@@ -135,6 +135,30 @@ async def test_context_close_shares_one_deadline_between_session_and_connection(
     assert connection.is_closed
 
 
+@over_tcp
+async def test_close_ends_a_send_that_is_blocked_on_a_full_socket(api, network):
+    connection = await api.connect(network.url)
+    producer = await (await connection.create_session()).create_producer("q")
+    driver = raw(connection)._driver
+    network.stall()
+
+    async def flood():
+        with pytest.raises(jmsish.JMSError):
+            while True:
+                await producer.send(bytes(1 << 20), delivery_mode=jmsish.DeliveryMode.NON_PERSISTENT)
+
+    sending = await api.spawn(flood())
+    await api.eventually(
+        lambda: getattr(driver, "is_blocked", None) or getattr(driver, "_sending", 0), lambda: "a write"
+    )
+    shorten(connection, "close_timeout")
+
+    with pytest.raises(OperationTimeoutError):
+        await connection.close()
+
+    await sending
+
+
 async def resolve(result):
     return await result if asyncio.iscoroutine(result) else result
 
