@@ -23,11 +23,12 @@ from typing import TYPE_CHECKING
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish._logging import install_log_escaping as _install_log_escaping
 from jmsish._version import VERSION as __version__
-from jmsish.app import ListenerContext, WorkerHealth
+from jmsish.app import ListenerContext, Listeners, WorkerHealth
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import (
     ConcurrencyError,
     ConnectionLostError,
+    DeadLetter,
     FreezeExpiredError,
     FreezeReentryError,
     FreezeTimeoutError,
@@ -84,6 +85,7 @@ __all__ = [
     "ConnectionFactory",
     "ConnectionLostError",
     "ConnectionMetaData",
+    "DeadLetter",
     "DeliveryMode",
     "Destination",
     "Double",
@@ -104,6 +106,7 @@ __all__ = [
     "JMSSecurityError",
     "JMSTemplate",
     "ListenerContext",
+    "Listeners",
     "Long",
     "MapMessage",
     "Message",

@@ -11,6 +11,7 @@ from typing import Any
 __all__ = [
     "ConcurrencyError",
     "ConnectionLostError",
+    "DeadLetter",
     "FreezeExpiredError",
     "FreezeReentryError",
     "FreezeTimeoutError",
@@ -231,8 +232,8 @@ class RemoteError(JMSError):
         text: The exception's text.
     """
 
-    def __init__(self, text: str, type: str = "Exception") -> None:
-        super().__init__(text)
+    def __init__(self, text: str, type: str = "Exception", **details: Any) -> None:
+        super().__init__(text, **details)
         self.type = type
         self.text = text
 
@@ -250,6 +251,10 @@ class FreezeExpiredError(IllegalStateError):
 
 class FreezeReentryError(IllegalStateError):
     """The code that holds a freeze made a call that would wait for that freeze, and so deadlock."""
+
+
+class DeadLetter(Exception):
+    """Raise this in a handler to discard its sends and dead-letter the message at once. The text is the reason."""
 
 
 class NumberFormatError(ValueError):

@@ -12,14 +12,20 @@ The ``jms_aio_*`` fixtures require pytest-asyncio or AnyIO's plugin.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import replace
 from importlib import import_module
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 
 import jmsish
+from jmsish.app.handlers import Handler
+from jmsish.app.routing import ListenerSettings
+from jmsish.app.settings import ConnectionSettings
+
+_Worker = TypeVar("_Worker", bound="jmsish.Worker | jmsish.aio.Worker")
 
 MARKS = {
     "jms_broker": "arguments of EmbeddedBroker for the fixture jms_broker (config=..., clock=...)",
@@ -102,6 +108,32 @@ def jms_template(request: pytest.FixtureRequest, jms_url: str) -> Iterator[jmsis
     """A template for this test's broker. The ``jms_connection`` mark sets its options."""
     with jmsish.JMSTemplate(jms_url, **_mark_arguments(request, "jms_connection")) as template:
         yield template
+
+
+@pytest.fixture
+def jms_worker(jms_url: str, monkeypatch: pytest.MonkeyPatch) -> Callable[[_Worker], _Worker]:
+    """A function that points an application's worker at this test's broker, and removes its backoff, for this test.
+
+    It returns the worker: use it as ``with jms_worker(worker):``, or with ``async with``.
+    """
+
+    def redirect(worker: _Worker) -> _Worker:
+        worker._check_stopped("redirect it")
+        options = worker._settings.target.alternatives[0].options
+        # Credentials, TLS and timeouts belong to the production broker.
+        keywords = {name: getattr(options, name) for name in ("validate_property_names", "tracing", "clock")}
+        settings = ConnectionSettings(jms_url, worker._settings.timeout, {**keywords, "client_id": worker._client_id})
+        all_listeners = worker._all_listeners
+
+        def without_backoff() -> Iterator[tuple[ListenerSettings, Handler]]:
+            for listener, handler in all_listeners():
+                yield replace(listener, policy=replace(listener.policy, backoff=0, max_backoff=0)), handler
+
+        monkeypatch.setattr(worker, "_settings", settings)
+        monkeypatch.setattr(worker, "_all_listeners", without_backoff)
+        return worker
+
+    return redirect
 
 
 def pytest_sessionstart(session: pytest.Session) -> None:

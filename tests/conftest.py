@@ -15,6 +15,7 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.support.locked_logging import no_logging_under_lock, records_under_lock  # noqa: F401
 from tests.support.rerun_skipped import pytest_addoption, pytest_configure  # noqa: F401
 
 SUPPRESSED = [HealthCheck.too_slow, HealthCheck.data_too_large]

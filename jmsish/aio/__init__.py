@@ -24,11 +24,12 @@ from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
 from jmsish.aio.template import JMSTemplate, TemplateTransaction
 from jmsish.aio.worker import Worker
-from jmsish.app import ListenerContext, WorkerHealth
+from jmsish.app import ListenerContext, Listeners, WorkerHealth
 from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.errors import (
     ConcurrencyError,
     ConnectionLostError,
+    DeadLetter,
     FreezeExpiredError,
     FreezeReentryError,
     FreezeTimeoutError,
@@ -44,6 +45,7 @@ from jmsish.errors import (
     MessageNotWriteableError,
     NumberFormatError,
     OperationTimeoutError,
+    RemoteError,
     ResourceAllocationError,
     SendRejectedError,
     TransactionInDoubtError,
@@ -68,6 +70,7 @@ __all__ = [
     "ConnectionFactory",
     "ConnectionLostError",
     "ConnectionMetaData",
+    "DeadLetter",
     "DeliveryMode",
     "Destination",
     "Double",
@@ -88,6 +91,7 @@ __all__ = [
     "JMSSecurityError",
     "JMSTemplate",
     "ListenerContext",
+    "Listeners",
     "Long",
     "MapMessage",
     "Message",
@@ -102,6 +106,7 @@ __all__ = [
     "OperationTimeoutError",
     "Queue",
     "QueueBrowser",
+    "RemoteError",
     "ResourceAllocationError",
     "Selector",
     "SendRejectedError",

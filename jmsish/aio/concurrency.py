@@ -5,19 +5,23 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
+import types
 from asyncio import sleep as sleep
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread
+from time import monotonic
+from types import TracebackType
 from typing import Any
 
 from jmsish.app.context import ListenerContext
-from jmsish.app.handlers import Handler
+from jmsish.app.middleware import Pipeline, thread_traceback
+from jmsish.app.policy import TimeLimitExceeded
 from jmsish.drivers.client.aio_timeouts import wait_for
 
 
@@ -93,55 +97,112 @@ def has_ended(scope: Scope) -> bool:
     return pid != os.getpid() or loop.is_closed()
 
 
-def check_handler(handler: Handler) -> None:
+def check_code(name: str, is_async: bool) -> None:
     """Do nothing: unlike the threaded worker, this one accepts both plain and async functions."""
 
 
+async def call_observer(observer: Callable[..., object], *arguments: object) -> None:
+    if inspect.isawaitable(result := observer(*arguments)):
+        await result
+
+
 class HandlerRunner:
-    """Calls a worker's handler, one call at a time.
+    """Calls a slot's handlers, one call at a time.
 
     A plain function runs in a thread, so that it cannot block the event loop.
     """
 
-    def __init__(self, handler: Handler) -> None:
-        self._handler = handler
+    def __init__(self, pipelines: Sequence[Pipeline], name: str) -> None:
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        if not handler.is_async:
+        self._thread: Thread | None = None
+        self._is_in_thread = False
+        if not all(pipeline.handler.is_async for pipeline in pipelines):
             # Not an executor: the default one has few threads, and any executor makes Ctrl-C wait for the handler.
-            Thread(target=self._run_calls, name=f"jmsish {handler.name}", daemon=True).start()
+            self._thread = Thread(target=self._run_calls, name=name, daemon=True)
+            self._thread.start()
 
-    async def call(self, body: object, context: ListenerContext) -> object:
-        handler = self._handler
+    async def call(self, pipeline: Pipeline, context: ListenerContext) -> object:
+        if pipeline.async_middleware:
+            call = pipeline.call_async(context, partial(self._call_plain, pipeline, context))
+        else:
+            call = self._call_plain(pipeline, context)
+        if context.deadline is not None and pipeline.handler.is_async:
+            call = _cancel_at(context.deadline, call, pipeline.handler.name)
         try:
-            if handler.is_async:
-                result = handler.call(body, context)
-            else:
-                future: Future[object] = Future()
-                self._calls.put(partial(copy_context().run, self._call_in_thread, future, body, context))
-                result = await asyncio.wrap_future(future)
-            while result is not None and inspect.isawaitable(result):
-                result = await result
+            return await _run_in(copy_context(), call)
         except asyncio.CancelledError as error:
             cancelling = getattr(asyncio.current_task(), "cancelling", None)  # Python 3.11 and later
             if cancelling is None or cancelling():
                 raise
-            raise RuntimeError(f"handler {handler.name} awaited a cancelled task or future") from error
-        return result
+            raise RuntimeError(f"handler {pipeline.handler.name} awaited a cancelled task or future") from error
+
+    async def _call_plain(self, pipeline: Pipeline, context: ListenerContext) -> object:
+        if pipeline.handler.is_async:
+            result = await pipeline.call_plain(context)
+            return None if result is None else await pipeline.resolve(result)
+        future: Future[object] = Future()
+        self._calls.put(partial(copy_context().run, self._call_in_thread, future, pipeline, context))
+        result = await asyncio.wrap_future(future)
+        if result is None:
+            return None
+        call = pipeline.resolve(result)  # a plain decorator may have returned the handler's coroutine
+        return await (call if context.deadline is None else _cancel_at(context.deadline, call, pipeline.handler.name))
 
     def _run_calls(self) -> None:
         while call := self._calls.get():
+            self._is_in_thread = True
             call()
+            self._is_in_thread = False
 
-    def _call_in_thread(self, future: Future[object], body: object, context: ListenerContext) -> None:
+    def _call_in_thread(self, future: Future[object], pipeline: Pipeline, context: ListenerContext) -> None:
         if not future.set_running_or_notify_cancel():
             return
         try:
             try:
-                future.set_result(self._handler.call(body, context))
+                future.set_result(pipeline.call_plain(context))
             except StopIteration as error:  # an asyncio future cannot hold it, and would never complete
-                raise RuntimeError(f"handler {self._handler.name} raised StopIteration") from error
+                raise RuntimeError(f"handler {pipeline.handler.name} raised StopIteration") from error
         except BaseException as error:
             future.set_exception(error)
 
+    def traceback(self) -> TracebackType | None:
+        """Return the stack of the running handler, if it runs in a thread."""
+        return thread_traceback(self._thread.ident) if self._thread is not None and self._is_in_thread else None
+
     def close(self) -> None:
         self._calls.put(None)
+
+
+async def _cancel_at(deadline: float, call: Coroutine[Any, Any, object], name: str) -> object:
+    own_timeout = None
+
+    async def run() -> object:
+        nonlocal own_timeout
+        try:
+            return await call
+        except asyncio.TimeoutError as error:
+            own_timeout = error
+            raise
+
+    try:
+        return await wait_for(run(), max(deadline - monotonic(), 0))
+    except asyncio.TimeoutError as error:
+        if error is own_timeout:
+            raise
+        raise TimeLimitExceeded(f"handler {name} was cancelled at its time_limit") from error
+
+
+@types.coroutine
+def _run_in(variables: Context, call: Coroutine[Any, Any, object]) -> Generator[Any, Any, object]:
+    """Await a coroutine with its own context variables. A task would do that too, but costs a turn of the loop."""
+    resume: Callable[[Any], Any] = call.send
+    value = None
+    while True:
+        try:
+            awaited = variables.run(resume, value)
+        except StopIteration as stop:
+            return stop.value
+        try:
+            resume, value = call.send, (yield awaited)
+        except BaseException as error:
+            resume, value = call.throw, error

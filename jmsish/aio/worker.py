@@ -3,37 +3,41 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
+from time import monotonic
 from typing import Any, TypeVar
 
 from typing_extensions import Self, Unpack
 
-from jmsish._api.arguments import Duration, check_selector, to_destination, to_positive_seconds, to_seconds, to_timeout
-from jmsish.aio.concurrency import Event, Task, check_handler, sleep
+from jmsish._api.arguments import Duration, to_positive_seconds, to_timeout
+from jmsish._api.deadline import Deadline
+from jmsish.aio.concurrency import Event, Semaphore, Task, check_code, sleep
 from jmsish.aio.pool import SharedConnection
-from jmsish.aio.worker_slot import Slot
-from jmsish.app.dead_letters import default_dead_letter_queue
+from jmsish.aio.worker_slot import SLOW_HANDLER_SECONDS, Observer, Shared, Slot
 from jmsish.app.handlers import Handler
-from jmsish.app.health import WorkerHealth
-from jmsish.app.listeners import ListenerSettings, RetryPolicy
+from jmsish.app.health import SlotState, WorkerHealth, summarize
+from jmsish.app.listeners import Listeners
+from jmsish.app.middleware import is_async
+from jmsish.app.routing import ListenerGroup, ListenerSettings, Route, Source, find_competitors, group_listeners
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.app.signals import StopSignals
-from jmsish.destination import Destination
-from jmsish.errors import IllegalStateError, OperationTimeoutError
+from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 
 _log = logging.getLogger("jmsish.app")
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
+_Observer = TypeVar("_Observer", bound=Observer)
 
 _SIGNAL_POLL_SECONDS = 0.1
+_STOP_REPORT_SECONDS = 10.0
 
 # Set inside handlers, where stop() must not wait for the handlers.
 _current_supervisor: ContextVar[object] = ContextVar("jmsish_supervisor", default=None)
 
 
-class Worker:
+class Worker(Listeners):
     """Calls handler functions for incoming messages.
 
     Register handlers with ``listener``. Then call ``run``, or use the worker as a context manager to run it in the
@@ -44,8 +48,8 @@ class Worker:
 
     Args:
         url: The broker's URL, as for ``connect``.
-        timeout: Seconds allowed for connecting, sending, committing and closing. Handlers have no time limit.
-            A specific option, such as ``send_timeout``, takes precedence.
+        timeout: Seconds allowed for connecting, sending, committing and closing. A specific option,
+            such as ``send_timeout``, takes precedence.
         **options: Credentials and connection options, as for ``connect``. Prefetch is set per listener.
 
     Raises:
@@ -56,115 +60,107 @@ class Worker:
         self._settings = ConnectionSettings(url, to_positive_seconds(timeout, "timeout"), options)
         if any(broker.options.stream_threshold for broker in self._settings.target.alternatives):
             raise ValueError("a Worker cannot use stream_threshold, because a streamed body cannot be retried")
-        self._listeners: list[tuple[ListenerSettings, Handler]] = []
+        super().__init__()
+        self._included: list[Listeners] = []
+        self._observers: list[Observer] = []
         self._supervisor: _Supervisor | None = None
 
-    def listener(
-        self,
-        destination: Destination | str,
-        *,
-        concurrency: int = 1,
-        max_attempts: int = 5,
-        backoff: Duration = 1.0,
-        max_backoff: Duration = 60.0,
-        dead_letter: Destination | str | None = None,
-        max_deliveries: int = 8,
-        batch_size: int = 1,
-        prefetch: int | None = None,
-        selector: str | None = None,
-        subscription: str | None = None,
-        durable: bool = False,
-        shared: bool = False,
-    ) -> Callable[[_Function], _Function]:
-        """Return a decorator that registers a handler and leaves the function unchanged.
-
-        The annotation of the handler's first parameter selects what it receives: a ``Message`` (also without an
-        annotation), ``str``, ``bytes``, or JSON decoded as a ``dict``, dataclass or pydantic model. An optional second
-        parameter receives a ``ListenerContext``.
-
-        If the handler returns, the message is committed, and a result other than None is sent to its reply-to. If the
-        handler raises, its sends are discarded and it is called again. A body that cannot be decoded is dead-lettered
-        without retries.
+    def include(self, listeners: Listeners) -> None:
+        """Run a set of listeners that was declared elsewhere. The worker's middleware surrounds the set's own.
 
         Args:
-            destination: A destination, a queue name or ``"topic://NAME"``.
-            concurrency: The number of messages handled at the same time. Above 1, their order is kept only within a
-                message group.
-            max_attempts: The number of failed attempts after which a message is dead-lettered.
-            backoff: Seconds before the first retry. The delay doubles with each further retry.
-            max_backoff: Seconds at which the delay stops growing.
-            dead_letter: The destination for failed messages. The default is the queue ``NAME.dead``, named after the
-                subscription or destination. If this destination refuses a message, the worker keeps the message and
-                tries again, so the handler may run more than ``max_attempts`` times.
-            max_deliveries: The number of uncommitted deliveries, caused by crashes or failed commits, after which a
-                message is dead-lettered without being handled. Keep it below the broker's own delivery limit.
-            batch_size: The maximum number of messages per transaction. The handler still receives one at a time, and
-                the worker never waits for a batch to fill.
-            prefetch: The number of messages reserved for each unit of concurrency; by default, ``batch_size``.
-                With 0, no message waits behind a slow one, but each costs an extra round trip.
-            selector: A JMS message selector.
-            subscription: The name of a durable or shared topic subscription.
-            durable: Whether the subscription collects messages while no worker is connected.
-            shared: Whether several consumers can divide the subscription's messages between them.
-
-        Returns:
-            The decorator. It can also be called directly, as in ``worker.listener("orders")(service.handle)``.
+            listeners: The set. Including it again has no effect.
 
         Raises:
-            ValueError: An argument is out of range, or conflicts with another.
-            TypeError: The handler's signature or annotation is not supported.
-            ImportError: The handler's annotation requires pydantic, which is not installed.
-            InvalidSelectorError: The selector is invalid.
+            ValueError: One of its listeners conflicts with another listener of this worker.
+            TypeError: This worker cannot run one of its handlers or middleware.
             IllegalStateError: The worker is running.
         """
-        if callable(destination):
-            raise TypeError("listener() requires a destination, as in @worker.listener('orders')")
-        source = to_destination(destination)
-        if dead_letter is None:
-            dead_letter = default_dead_letter_queue(source, subscription)
-        delays = to_seconds(backoff, "backoff"), to_seconds(max_backoff, "max_backoff")
-        settings = ListenerSettings(
-            destination=source,
-            dead_letter=to_destination(dead_letter),
-            retry=RetryPolicy(max_attempts, max_deliveries, *delays),
-            concurrency=concurrency,
-            batch_size=batch_size,
-            prefetch=batch_size if prefetch is None else prefetch,
-            selector=check_selector(selector),
-            subscription=subscription,
-            durable=durable,
-            shared=shared,
-        )
+        if not isinstance(listeners, Listeners) or isinstance(listeners, Worker):
+            raise TypeError(f"include() requires a jmsish.Listeners, not {type(listeners).__name__}")
+        if listeners not in self._included:
+            self._add(self._included, listeners)
+
+    def observer(self, function: _Observer) -> _Observer:
+        """Register a function that is called after each message has been committed or dead-lettered.
+
+        It is called as ``function(context, error)``, with the context of the last attempt. ``error`` is None for a
+        handled message, and the reason for a dead letter. An exception from the function is logged and changes nothing.
+        With ``jmsish.aio``, it runs on the event loop and may be async.
+
+        Args:
+            function: The observer.
+
+        Returns:
+            The function, so that this method works as a decorator.
+
+        Raises:
+            IllegalStateError: The worker is running.
+        """
+        if not callable(function):
+            raise TypeError(f"an observer must be a function of (context, error), not {function!r}")
+        check_code("the observer", is_async(function))
+        self._add(self._observers, function)
+        return function
+
+    def _check_source(self, source: Source) -> None:
+        source.check_client_id(self._client_id)
+
+    def _add(self, items: list[Any], item: object) -> None:
+        self._check_stopped("add a listener, middleware or observer")
+        items.append(item)
+        try:
+            self._group_listeners()  # reports a conflict where it arises, instead of at the start
+        except BaseException:
+            items.pop()
+            raise
+
+    def _all_listeners(self) -> Iterator[tuple[ListenerSettings, Handler]]:
+        yield from super()._all_listeners()
+        for listeners in self._included:
+            for settings, handler in listeners._all_listeners():
+                yield settings.inside(self._middleware), handler
+
+    def _group_listeners(self) -> list[ListenerGroup]:
+        groups = group_listeners(self._all_listeners(), self._client_id)
+        for group in groups:
+            for route in group.routes.values():
+                check_code(f"handler {route.name}", route.pipeline.handler.is_async)
+                check_code(f"middleware of {route.name}", bool(route.pipeline.async_middleware))
+        return groups
+
+    @property
+    def _client_id(self) -> str | None:
         target = self._settings.target
-        if durable and not shared and not (target.client_id or target.alternatives[0].client_id):
-            raise ValueError(f"durable subscription {subscription!r} requires shared=True or Worker(client_id=...)")
-
-        def register(function: _Function) -> _Function:
-            self._check_stopped("add a listener")
-            handler = Handler(function)
-            check_handler(handler)
-            self._listeners.append((settings, handler))
-            return function
-
-        return register
+        return target.client_id or target.alternatives[0].client_id
 
     @property
     def health(self) -> WorkerHealth:
         """The worker's current state and counters. Reading it never blocks, and is safe from any thread."""
         supervisor = self._supervisor
         slots = [] if supervisor is None else supervisor.slots
+        states = [slot.state() for slot in slots]
+        by_route: dict[Route, list[SlotState]] = {}
+        for state in states:
+            for route in state.counters:
+                by_route.setdefault(route, []).append(state)
+        listeners = tuple(summarize(route, each) for route, each in by_route.items())
         connected = supervisor is not None and supervisor.connection.is_connected
-        problem = next(filter(None, (slot.problem for slot in slots)), None if connected else "reconnecting")
+        problem = next(filter(None, (state.problem for state in states)), None if connected else "reconnecting")
         if supervisor is None or supervisor.stopping.is_set():
             problem = "not running"
         return WorkerHealth(
             healthy=problem is None,
             connected=connected,
             transactional=bool(slots) and all(slot.transacted for slot in slots),
-            processed=sum(slot.processed for slot in slots),
-            failures=sum(slot.failures for slot in slots),
-            dead_lettered=sum(slot.dead_lettered for slot in slots),
+            processed=sum(each.processed for each in listeners),
+            failures=sum(each.failures for each in listeners),
+            dead_lettered=sum(each.dead_lettered for each in listeners),
             problem=problem,
+            alive=not any(state.is_overdue for state in states),
+            retried=sum(each.retried for each in listeners),
+            paused=sum(each.paused for each in listeners),
+            listeners=listeners,
         )
 
     async def run(self) -> None:
@@ -189,7 +185,7 @@ class Worker:
         Raises:
             IllegalStateError: The worker is already running, or has no listeners.
             JMSSecurityError: The broker refused the credentials, or access to a listener's destination.
-            UnsupportedFeatureError: The broker does not support a listener's selector or subscription.
+            UnsupportedFeatureError: The broker does not support a listener's selector, subscription or ``retry``.
         """
         supervisor = self._launch()
         try:
@@ -221,16 +217,23 @@ class Worker:
             return
         await supervisor.task.join(seconds)
         if not supervisor.task.done():
-            raise OperationTimeoutError(f"the worker did not stop within {seconds:g} s: a handler may still be running")
+            raise OperationTimeoutError(f"the worker did not stop within {seconds:g} s: {supervisor.describe_wait()}")
         error, supervisor.error = supervisor.error, None
         if error is not None:
             raise error
 
     def _launch(self) -> _Supervisor:
         self._check_stopped("start")
-        if not self._listeners:
+        groups = self._group_listeners()
+        if not groups:
             raise IllegalStateError("the worker has no listeners: register one with @worker.listener(destination)")
-        self._supervisor = _Supervisor(self._settings, self._listeners)
+        for routes in find_competitors(groups):
+            _log.warning(
+                "%s compete for the messages of %s, so each gets only some: give them a type= or a selector=",
+                " and ".join(route.name for route in routes),
+                routes[0].settings.source.destination,
+            )
+        self._supervisor = _Supervisor(self._settings, groups, tuple(self._observers))
         self._supervisor.ready.set()
         return self._supervisor
 
@@ -252,33 +255,68 @@ class Worker:
 class _Supervisor:
     """Owns the connection of a running worker, and a ``Slot`` for each unit of each listener's concurrency."""
 
-    def __init__(self, settings: ConnectionSettings, listeners: list[tuple[ListenerSettings, Handler]]) -> None:
+    def __init__(
+        self, settings: ConnectionSettings, groups: list[ListenerGroup], observers: Sequence[Observer]
+    ) -> None:
         self.connection = SharedConnection(settings)
         self.ready = Event()  # set once the worker has stored this supervisor, which a handler's stop() needs
         self.stopping = Event()
         self.error: BaseException | None = None
-        self.slots = [
-            Slot(listener, handler, self.connection, self.stopping, index)
-            for listener, handler in listeners
-            for index in range(listener.concurrency)
-        ]
+        self.slots: list[Slot] = []
+        self._watched: list[Slot] = []
+        shared = Shared(self.connection, self.stopping, Semaphore(1), observers)
+        for group in groups:
+            sources = [group.source] * group.flow.concurrency
+            permits = None
+            if group.retry_queue not in (None, group.source.destination):
+                assert group.retry_queue is not None
+                permits = Semaphore(len(sources))
+                sources.append(Source(group.retry_queue))
+            slots = [Slot(shared, group, source, index, permits) for index, source in enumerate(sources)]
+            self.slots += slots
+            if group.flow.batch_size == "auto" or any(route.settings.time_limit for route in group.routes.values()):
+                self._watched += slots
         self.task = Task(self._run, "jmsish worker")
+
+    def describe_wait(self) -> str:
+        """Say what keeps the worker from stopping."""
+        jobs = [state.running or state.jobs[0] for slot in self.slots if (state := slot.state()).jobs]
+        return "waiting for " + (", ".join(f"{job.route.name} on {job}" for job in jobs) or "the broker")
 
     async def _run(self) -> None:
         try:
             await self.ready.wait()
             tasks = [Task(partial(self._run_slot, slot), slot.name) for slot in self.slots]
-            await self.stopping.wait()
-            _log.info("stopping: waiting for running handlers")
+            while not await self.stopping.wait(SLOW_HANDLER_SECONDS if self._watched else None):
+                self._watch()
+            _log.info("stopping")
             if not self.connection.is_connected:  # nothing can be committed, so do not wait for a reconnect
                 await self.connection.close()
             for slot in self.slots:
-                await slot.interrupt()
-            for task in tasks:
-                await task.join()
+                slot.interrupt()
+            await self._join(tasks)
         finally:
             self.stopping.set()
+            connection = self.connection._connection
+            if connection is not None and any(slot.close_timed_out for slot in self.slots):
+                with suppress(JMSError):  # the broker has had its close_timeout
+                    await connection._close(Deadline(connection._core, 0.0))
             await self.connection.close()
+
+    async def _join(self, tasks: list[Task]) -> None:
+        report_at = monotonic()
+        for task in tasks:
+            await task.join(SLOW_HANDLER_SECONDS)
+            while not task.done():
+                if monotonic() >= report_at and any(slot.state().jobs for slot in self.slots):
+                    report_at = monotonic() + _STOP_REPORT_SECONDS
+                    _log.warning("stopping: %s", self.describe_wait())
+                self._watch()
+                await task.join(SLOW_HANDLER_SECONDS)
+
+    def _watch(self) -> None:
+        for slot in self._watched:
+            slot.watch()
 
     async def _run_slot(self, slot: Slot) -> None:
         _current_supervisor.set(self)

@@ -1,99 +1,142 @@
 """The receive, handle and commit loop that a worker runs for each unit of concurrency.
 
-Each such loop is a *slot*. A slot keeps a failed message and retries it locally. Returning the message to the broker
-would count toward the broker's delivery limit, at which RabbitMQ deletes it. A handler's sends are buffered until the
-handler returns, so undoing an attempt needs no rollback at the broker, and works without transactions.
+Each such loop is a *slot*. It handles a batch and commits it in the hope that all goes well. Whatever is left is then
+resolved one message at a time, as ``jmsish.app.policy`` decides. A failed message stays in the slot meanwhile:
+returning it to the broker would count toward the broker's delivery limit, at which RabbitMQ deletes it.
 """
 
 from __future__ import annotations
 
 import logging
-from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any
 
-from jmsish.aio.concurrency import Event, HandlerRunner
-from jmsish.aio.consumer import MessageConsumer
-from jmsish.aio.pool import CachingSession, SessionPool, SharedConnection
-from jmsish.aio.session import Session
-from jmsish.app.context import ListenerContext, OutgoingMessage
-from jmsish.app.dead_letters import create_dead_letter
-from jmsish.app.handlers import Handler, create_reply
-from jmsish.app.listeners import ListenerSettings
+from jmsish.aio.concurrency import Event, HandlerRunner, Semaphore, Task, call_observer
+from jmsish.aio.pool import SharedConnection
+from jmsish.aio.worker_session import Abandoned, WorkerSession
+from jmsish.app.batching import BatchSizer
+from jmsish.app.context import ListenerContext
+from jmsish.app.dead_letters import create_dead_letter, create_error_reply, create_retry, read_retry
+from jmsish.app.handlers import create_reply
+from jmsish.app.health import DURATION_BOUNDS, Counters, SlotState
+from jmsish.app.job import Job
+from jmsish.app.policy import Action, Cause, Decision, Failure, classify_send, error_type
+from jmsish.app.routing import ListenerGroup, Source
+from jmsish.client.vendors.rabbitmq_streams import StreamPosition
 from jmsish.errors import (
-    ConnectionLostError,
     InvalidSelectorError,
     JMSError,
     JMSSecurityError,
-    OperationTimeoutError,
-    TransactionRolledBackError,
+    MessageFormatError,
     UnsupportedFeatureError,
 )
 from jmsish.message import Message
-from jmsish.modes import AcknowledgeMode, DeliveryMode
 
 _log = logging.getLogger("jmsish.app")
 
 _MIN_RECOVERY_DELAY = 0.1
 _MAX_RECOVERY_DELAY = 5.0
 
+SLOW_HANDLER_SECONDS = 0.1
+"""How long a handler may run before the finished messages of its automatic batch are committed without it."""
+
 # At startup, these errors mean that the configuration is wrong, so waiting would not help.
 _CONFIGURATION_ERRORS = (JMSSecurityError, InvalidSelectorError, UnsupportedFeatureError)
 
-
-class _Abandoned(Exception):
-    """The worker is stopping, or the consumer has failed, while a message waits for a retry."""
+Observer = Callable[[ListenerContext, Exception | None], Any]
 
 
-class _RollbackRequired(Exception):
-    """A send failed inside the transaction, which may contain earlier sends for the same message."""
+@dataclass(frozen=True)
+class Shared:
+    """What all the slots of a running worker share."""
 
-    def __init__(self, error: Exception) -> None:
-        super().__init__(error)
-        self.error = error
-        # A full destination withheld credit, so this send never reached the broker and can be repeated.
-        self.was_blocked = isinstance(error, OperationTimeoutError) and not error.outcome_unknown
-
-
-@dataclass(slots=True)
-class _Batch:
-    """The messages that have been received since the last commit."""
-
-    size: int = 0
-    dead_lettered: int = 0
-    attempts: int = 0  # for the latest message
-    temporary_replies: list[OutgoingMessage] = field(default_factory=list)  # to temporary destinations; sent last
+    connection: SharedConnection
+    stopping: Event
+    isolation: Semaphore
+    """The right to hold a message that is suspected of killing the process."""
+    observers: Sequence[Observer]
 
 
 class Slot:
-    """Handles one message at a time on its own session, and resubscribes after a failure."""
+    """Handles one message at a time on its own session, and resubscribes after a failure.
+
+    Args:
+        shared: The worker's state.
+        group: The listeners to run.
+        source: What to consume: the group's source, or the retry queue of its subscription.
+        index: The slot's number within the group.
+        permits: Limits the handler calls of a group that has more slots than its concurrency.
+    """
 
     _runner: HandlerRunner
-    _session: CachingSession
-    _consumer: MessageConsumer
+    _session: WorkerSession
+    _batch: BatchSizer
 
     def __init__(
-        self, settings: ListenerSettings, handler: Handler, connection: SharedConnection, stopping: Event, index: int
+        self, shared: Shared, group: ListenerGroup, source: Source, index: int, permits: Semaphore | None
     ) -> None:
-        self.name = f"jmsish {handler.name} {index}"
+        self._default_route = group.routes.get(None) or next(iter(group.routes.values()))
+        self.name = f"jmsish {self._default_route.name} {index}"
         self.started = Event()  # the first attempt to subscribe has ended
-        self.problem: str | None = "connecting"
         self.transacted = False
-        self.processed = self.failures = self.dead_lettered = 0
-        self._settings = settings
-        self._retry = settings.retry
-        self._handler = handler
-        self._connection = connection
-        self._stopping = stopping
+        self.close_timed_out = False
+        self._shared = shared
+        self._stopping = shared.stopping
+        self._group = group
+        self._is_typed = [*group.routes] != [None]
+        self._source = source
         self._index = index
-        # Non-transacted sends have their own session: RabbitMQ ends a session that uses a missing queue.
-        self._direct_session = SessionPool(connection, 1)
-        self._has_subscribed = False
-        self._is_idle = False
-        self._unbatched = 0  # messages to commit one by one, to find the one that made a batch fail
+        self._permits = permits
+        self._counters = {route: Counters() for route in group.routes.values()}
+        self._problem: str | None = "connecting"
+        self._has_subscribed = self._is_idle = False
+        self._stream_position: StreamPosition | None = None
+        self._jobs: list[Job] = []  # in hand, oldest first
+        self._running: tuple[Job, float] | None = None  # the job whose handler is running, and since when
+        self._reported_overdue: tuple[Job, float] | None = None
+        # While a handler runs, this offers the session to watch(). Whoever pops the offer may use the session.
+        self._offer: list[Event] = []
+        self._early_commit_done = Event()
+        self._early_commit_error: BaseException | None = None
+
+    # For the worker's other threads
+
+    def state(self) -> SlotState:
+        job, since = self._running or (None, 0.0)
+        state = SlotState(self._counters, self._jobs[:], job, monotonic() - since if job else 0.0, self._problem)
+        if job is not None and state.is_overdue:
+            return state._replace(problem=f"{job.route.name} has exceeded its time_limit on {job}")
+        return state
+
+    def watch(self) -> None:
+        """Report a handler that is overdue, and commit the messages that a slow one holds up."""
+        running = self._running
+        if running is None:
+            return
+        job, seconds = running[0], monotonic() - running[1]
+        limit = job.route.settings.time_limit
+        if limit is not None and seconds > limit and running is not self._reported_overdue:
+            self._reported_overdue = running
+            overdue = TimeoutError(f"still running after its time_limit of {limit:g} s")
+            exc_info = overdue.with_traceback(self._runner.traceback())
+            _log.error("%s is overdue on %s", job.route.name, job, exc_info=exc_info)
+        if seconds > SLOW_HANDLER_SECONDS and (finished := self._take_offer()):
+            Task(lambda: self._commit_early(finished), f"{self.name} commit")
+
+    def interrupt(self) -> None:
+        """Wake the slot if it is waiting for a message."""
+        if self._is_idle:
+            self._session.interrupt()
+
+    # Subscribing
 
     async def run(self) -> None:
         """Process messages until the worker stops."""
-        self._runner = HandlerRunner(self._handler)
+        self._runner = HandlerRunner([route.pipeline for route in self._counters], self.name)
         with closing(self._runner):
             await self._consume_with_recovery()
 
@@ -103,242 +146,362 @@ class Slot:
             try:
                 await self._consume()
                 return
-            except _Abandoned:
+            except Abandoned:
                 continue
             except JMSError as error:
                 if isinstance(error, _CONFIGURATION_ERRORS) and not self._has_subscribed:
                     raise
                 if self._stopping.is_set():
                     return
-                delay = _MIN_RECOVERY_DELAY if self.problem is None else min(2 * delay, _MAX_RECOVERY_DELAY)
-                problem = f"cannot consume from {self._settings.destination}: {error}"
-                if problem != self.problem:
-                    _log.warning("%s; retrying", problem)
-                self.problem = problem
+                delay = _MIN_RECOVERY_DELAY if self._problem is None else min(2 * delay, _MAX_RECOVERY_DELAY)
+                problem = f"cannot consume from {self._source.destination}: {error}"
+                if problem != self._problem:
+                    _log.warning("will retry: %s", problem)
+                self._problem = problem
             self.started.set()
             await self._stopping.wait(delay)
 
-    async def interrupt(self) -> None:
-        """Wake the slot if it is waiting for a message. A message that arrives meanwhile can still be committed."""
-        if self._is_idle:
-            with suppress(JMSError):
-                await self._consumer.close()
-
     async def _consume(self) -> None:
-        self._session = CachingSession(await self._create_session())
+        connection = self._shared.connection
+        session = WorkerSession(await connection.get(), self._stopping, connection.settings.timeout, self._on_blocked)
+        await session.open(needs_transactions=self.transacted)  # never weaken the guarantee of a running worker
+        self._session, self.transacted = session, session.transacted
         try:
-            self._consumer = await self._subscribe(self._session.session)
-            self._consumer.include_unreadable = True
-            if self._index == 0:
-                self._log_subscription()
-            self._has_subscribed, self.problem = True, None
-            self.started.set()
-            while True:
-                self._is_idle = True  # set before the check, so that interrupt() cannot miss this receive
-                message = None if self._stopping.is_set() else await self._consumer.receive()
-                self._is_idle = False
-                if message is None:
-                    return
-                await self._process_batch(message)
+            await self._subscribe()
+            while await self._process_next():
+                pass
+        except BaseException as error:
+            if not isinstance(error, Exception) and self._jobs:
+                self._jobs.pop()  # its handler has ended the worker, so the broker must count this delivery
+            raise
         finally:
             self._is_idle = False
-            await self._session.close()
+            self._stream_position = session.stream_position or self._stream_position
+            unfinished, self._jobs = [job for job in self._jobs if not job.is_committed], []
+            for job in unfinished:
+                self._group.remember(job.message.jms_message_id, job)
+            self.close_timed_out = not await session.close(unfinished)
 
-    async def _create_session(self) -> Session:
-        connection = await self._connection.get()
-        try:
-            session = await connection.create_session(transacted=True)
-        except UnsupportedFeatureError:
-            if self.transacted:  # never weaken the guarantee of a running worker
-                raise
-            session = await connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
-        self.transacted = session.transacted
-        return session
-
-    async def _subscribe(self, session: Session) -> MessageConsumer:
-        settings = self._settings
-        if not settings.subscription:
-            return await session.create_consumer(settings.destination, settings.selector, prefetch=settings.prefetch)
-        create = session.create_shared_durable_consumer if settings.durable else session.create_shared_consumer
-        if not settings.shared:
-            create = session.create_durable_consumer
-        topic = session.create_topic(settings.destination.name)
-        return await create(topic, settings.subscription, settings.selector, prefetch=settings.prefetch)
-
-    def _log_subscription(self) -> None:
-        _log.info("%s is listening on %s", self._handler.name, self._settings.destination)
-        if not self.transacted and not self._has_subscribed:
-            _log.warning(
-                "the broker has no transactions, so processing of %s is at-least-once: "
-                "a failure between a send and the acknowledgement duplicates the send",
-                self._settings.destination,
+    async def _subscribe(self) -> None:
+        session, group = self._session, self._group
+        self._batch = BatchSizer(group.flow, self.transacted, session.core.profile.default_prefetch)
+        if group.retry_queue is not None and not self._has_subscribed:
+            await session.check_requeue(group.retry_queue)
+        await session.subscribe(self._source, 0 if group.has_suspects else self._batch.prefetch, self._stream_position)
+        if session.consumer._core.reads_stream and group.flow.concurrency > 1:
+            raise UnsupportedFeatureError(
+                f"{self._source.destination} is a stream, where each consumer gets every message: use concurrency=1"
             )
+        if self._index == 0:
+            names = ", ".join(route.name for route in self._counters)
+            _log.info("%s is listening on %s", names, self._source.destination)
+            if not self.transacted and not self._has_subscribed:
+                _log.warning(
+                    "the broker has no transactions, so processing of %s is at-least-once: "
+                    "a failure between a send and the acknowledgement duplicates the send",
+                    self._source.destination,
+                )
+        self._has_subscribed, self._problem = True, None
+        self.started.set()
 
-    async def _process_batch(self, message: Message) -> None:
-        """Process this message and any others that are ready, up to the batch size, and commit them."""
-        # Without a transaction, delaying the acknowledgement would only risk more duplicates.
-        batch, limit = _Batch(), self._settings.batch_size if self.transacted else 1
-        if self._unbatched:
-            self._unbatched, limit = self._unbatched - 1, 1
-        try:
-            while True:
-                batch.size += 1
-                await self._process(message, batch)
-                if batch.size == limit or batch.attempts > 1 or batch.dead_lettered or self._stopping.is_set():
-                    break
-                following = await self._consumer.receive_no_wait()
-                if following is None:
-                    break
-                message = following
-            if self.transacted:
-                await self._session.session.commit()
-            else:
-                await message.acknowledge()
-        except _RollbackRequired as failure:
-            self._record_rollback(message, batch, failure.error)
-            await self._session.session.rollback()
-        except TransactionRolledBackError as error:
-            self._record_rollback(message, batch, error)
-        else:
-            self.problem = None
-            self.processed += batch.size - batch.dead_lettered
-            self.dead_lettered += batch.dead_lettered
-            for reply in batch.temporary_replies:
-                await self._send_temporary_reply(reply)
-        await self._session.trim()
+    # Receiving
 
-    def _record_rollback(self, message: Message, batch: _Batch, error: Exception) -> None:
-        self.failures += 1
-        _log.error("rolled back %d message(s) from %s", batch.size, self._settings.destination, exc_info=error)
-        if isinstance(error, ConnectionLostError) or isinstance(error.__cause__, ConnectionLostError):
-            return  # not caused by a message
-        if batch.size > 1:
-            self._unbatched = batch.size
-        else:
-            self._retry.record_rollback(message, batch.attempts, error)
-
-    async def _process(self, message: Message, batch: _Batch) -> None:
-        """Return once the message has been handled or dead-lettered, so that it can be committed."""
-        batch.attempts, error = 0, None
-        if message.delivery_count != 1 or self._retry.rollbacks:
-            batch.attempts, error = self._retry.history(message)
-            if reason := self._retry.check_deliveries(message):
-                return await self._reject(message, batch, error or reason)
-            if error is None and batch.attempts > 1:  # a single redelivery is normal after a restart
-                await self._pause(self._retry.delay(batch.attempts - 1))
-        unsent = None
-        while error is None or await self._wait_for_retry(message, batch, error):
-            batch.attempts += 1
-            try:
-                body = self._handler.decode(message)
-            except Exception as decode_error:
-                self._log_failure(message, batch, decode_error)
-                return await self._reject(message, batch, decode_error)
-            try:
-                with self._consumer.processing(message):
-                    if not unsent:  # otherwise the handler has succeeded, and only its sends need a retry
-                        unsent, reply = await self._call_handler(message, body, batch.attempts)
-                    await (self._send_transacted if self.transacted else self._send_confirmed)(unsent)
-            except _RollbackRequired:
-                raise
-            except Exception as failure:
-                error = failure
-                self._log_failure(message, batch, error)
-            else:
-                if reply is not None:
-                    batch.temporary_replies.append(reply)
-                return
-
-    async def _call_handler(
-        self, message: Message, body: object, attempt: int
-    ) -> tuple[list[OutgoingMessage], OutgoingMessage | None]:
-        """Call the handler. Return its sends and, separately, a reply that must wait for the commit."""
-        context = ListenerContext(message, attempt)
-        try:
-            result = await self._runner.call(body, context)
-        finally:
-            context.close()
-        reply = None if result is None else create_reply(message, result)
-        if reply is None or reply.destination.is_temporary:
-            return [*context.sent], reply
-        return [*context.sent, reply], None
-
-    async def _wait_for_retry(self, message: Message, batch: _Batch, error: Exception) -> bool:
-        """Back off after a failed attempt and return True, or dead-letter the message and return False."""
-        delay = self._retry.delay(batch.attempts)
-        if batch.attempts >= self._retry.max_attempts:
-            if await self._dead_letter(message, batch, error):
+    async def _process_next(self) -> bool:
+        """Wait for a message, and process it with its batch. Return False if the worker is stopping."""
+        session = self._session
+        job = await self._process_suspects(None) if self._group.has_suspects else None
+        if job is None:
+            session.set_prefetch(self._batch.prefetch)
+            self._is_idle = True  # set before the check, so that interrupt() cannot miss this receive
+            message = None if self._stopping.is_set() else await session.consumer.receive()
+            self._is_idle = False
+            if message is None:
                 return False
-            delay = max(delay, _MIN_RECOVERY_DELAY)  # dead-lettering failed, so the handler gets another attempt
-        await self._pause(delay)
+            job = self._take(message)
+        await self._process_batch(job)
         return True
 
-    def _log_failure(self, message: Message, batch: _Batch, error: Exception) -> None:
-        self.failures += 1
-        text = "%s failed on message %s from %s (attempt %d)"
-        source = self._settings.destination
-        _log.error(text, self._handler.name, message.jms_message_id, source, batch.attempts, exc_info=error)
+    async def _process_suspects(self, suspect: Job | None) -> Job | None:
+        """Process messages that may have killed a worker, and return the first other message if there is one.
 
-    async def _pause(self, seconds: float) -> None:
-        if self._consumer.is_closed or await self._stopping.wait(seconds) or self._consumer.is_closed:
-            raise _Abandoned
-
-    async def _reject(self, message: Message, batch: _Batch, error: Exception) -> None:
-        """Dead-letter a message that must not reach the handler, retrying until the dead letter is accepted."""
-        delay = _MIN_RECOVERY_DELAY
-        while not await self._dead_letter(message, batch, error):
-            await self._pause(delay)
-            delay = min(2 * delay, _MAX_RECOVERY_DELAY)
-
-    async def _dead_letter(self, message: Message, batch: _Batch, error: Exception) -> bool:
-        """Try to send the dead letter, and return whether that succeeded."""
-        if self._session.session.is_closed:  # the broker has taken the message back
-            raise _Abandoned
-        source, target = self._settings.destination, self._settings.dead_letter
-        # Near the broker's delivery limit, risk a duplicate dead letter instead of another rollback.
-        # The count of a malformed message is unknown (0), so it may be near the limit too.
-        atomic = self.transacted and 0 < message.delivery_count <= self._retry.max_deliveries
-        send = self._send_transacted if atomic else self._send_confirmed
-        try:
-            await send([create_dead_letter(message, source, target, error, batch.attempts)])
-        except (JMSError, _RollbackRequired) as failure:
-            if isinstance(failure, _RollbackRequired) and not failure.was_blocked:
-                raise
-            self.problem = f"cannot move message {message.jms_message_id} from {source} to {target}: {failure}"
-            _log.error("%s; keeping the message. Check that the destination exists and has room", self.problem)
-            return False
-        _log.warning("moving message %s from %s to %s", message.jms_message_id, source, target)
-        batch.dead_lettered += 1
-        return True
-
-    async def _send_transacted(self, messages: list[OutgoingMessage]) -> None:
-        """Add messages to the transaction. Any error except ``_RollbackRequired`` means that none was added."""
-        # Attach first: a refused destination then leaves the transaction intact.
-        sends = []
-        for destination, content, options in messages:
-            sends.append((await self._session.producer(destination), content, options))
-        try:
-            for producer, content, options in sends:
-                await producer.send(content, **options)
-        except Exception as error:
-            raise _RollbackRequired(error) from error
-
-    async def _send_confirmed(self, messages: list[OutgoingMessage]) -> None:
-        """Send messages outside a transaction, and remove each from the list once the broker has confirmed it."""
-        while messages:
-            destination, content, options = messages[0]
-            options["delivery_mode"] = DeliveryMode.PERSISTENT  # makes send() wait for the broker
-            pooled = await self._direct_session.acquire()
+        A crash counts against every message that the process holds. So nothing is prefetched here, and the slots of
+        all listeners take turns.
+        """
+        session, group, isolation = self._session, self._group, self._shared.isolation
+        await session.stop_prefetching()
+        while suspect is not None or (group.has_suspects and not self._stopping.is_set()):
+            # The wait is limited, so that a suspect that is paused or hung does not stop the other listeners.
+            is_acquired = await isolation.acquire(self._shared.connection.settings.timeout)
             try:
-                producer = await pooled.producer(destination)
-                await producer.send(content, **options)
+                if suspect is None:
+                    if not group.has_suspects or self._stopping.is_set():
+                        break
+                    message = await session.consumer.receive_no_wait()
+                    suspect = None if message is None else self._take(message)
+                    if suspect is None or not suspect.route.policy.is_suspect(suspect.message):
+                        group.has_suspects = self._source is not group.source and group.has_suspects
+                        session.set_prefetch(self._batch.prefetch)
+                        return suspect
+                await self._admit(suspect)
+                await self._resolve(suspect)
+                suspect = None
             finally:
-                self._direct_session.release(pooled)
-            del messages[0]
+                if is_acquired:
+                    isolation.release()
+        return None
 
-    async def _send_temporary_reply(self, reply: OutgoingMessage) -> None:
-        """Reply after the commit, so that a requester that has disconnected cannot fail the transaction."""
+    def _take(self, message: Message) -> Job:
+        route = self._default_route
+        if self._is_typed:
+            route = self._group.routes.get(message.jms_type, route)
+        job = Job(message, self._session.take_delivery(), route)
+        self._jobs.append(job)
+        return job
+
+    async def _admit(self, job: Job) -> None:
+        """Restore what is known about a message, wait until it is due, and reject it if no handler may see it."""
+        message, group, settings = job.message, self._group, job.route.settings
+        if known := group.history.pop(message.jms_message_id or "", None):
+            job.attempts, job.paused_at = known.attempts, known.paused_at
+        else:
+            job.attempts = max(message.delivery_count - 1, 0)
+        error = settings.policy.check_deliveries(message)
+        if error is None and settings.type not in (None, message.jms_type):
+            error = MessageFormatError(f"no listener handles the type {message.jms_type!r}")
+        if error is not None:
+            self._remove(job, Decision(Action.DEAD_LETTER, error, is_final=True))
+        elif group.retry_queue is not None:
+            attempts, due = read_retry(message, group.retry_queue)
+            job.attempts = job.attempts if known else job.attempts + attempts
+            # A broker may ignore the delay, as default ActiveMQ Classic does. The limit allows for a wrong clock.
+            early = min((due - self._session.core.wall_milliseconds()) / 1000, settings.policy.longest_requeue_delay)
+            if early > 0:
+                await self._settle(keep=job)
+                await self._wait(job, early)
+
+    # Handling
+
+    async def _process_batch(self, job: Job) -> None:
+        """Handle this message and those that have already arrived, up to the batch size, and commit them."""
+        batch, group, consumer = self._batch, self._group, self._session.consumer
+        count, started = 0, monotonic()
+        while True:
+            count += 1
+            if job.message.delivery_count != 1 or group.history or group.retry_queue is not None or self._is_typed:
+                if job.route.policy.is_suspect(job.message):
+                    await self._settle(keep=job)
+                    batch.reset()
+                    group.has_suspects = True
+                    if (following := await self._process_suspects(job)) is None:
+                        return
+                    job, count, started = following, 0, monotonic()
+                    continue
+                await self._admit(job)
+            is_sent = await self._attempt(job, careful=False)
+            if count >= batch.size or not is_sent or job.attempts or job.removal or self._stopping.is_set():
+                break
+            # With an empty buffer, receive_no_wait would drain the link, which costs a round trip.
+            if not consumer._core.buffer or (batch.is_automatic and monotonic() - started > batch.fill_seconds):
+                break
+            if (message := await consumer.receive_no_wait()) is None:
+                break
+            job = self._take(message)
+        if not batch.is_automatic:
+            await self._settle()
+            return
+        filled = monotonic()
+        if await self._settle() and not (job.attempts or job.removal):
+            batch.adapt(count, filled - started, monotonic() - filled, bool(consumer._core.buffer))
+        else:
+            batch.reset()
+
+    async def _attempt(self, job: Job, *, careful: bool) -> bool:
+        """Call the handler unless it has already succeeded, and start the sends. Return whether all that was done."""
+        session, is_sent = self._session, False
+        is_sending = job.sends is not None or job.removal is not None
         try:
-            await self._send_confirmed([reply])
-        except (JMSError, ValueError) as error:
-            _log.warning("could not reply to %s; the requester may have disconnected: %s", reply.destination, error)
+            with session.consumer.processing(job.message):
+                is_sending = is_sending or await self._call_handler(job)
+                if is_sending:
+                    await session.send(job, pipelined=self._batch.is_automatic and not careful, careful=careful)
+                    is_sent = True
+        except Exception as error:
+            if is_sending:
+                job.failure = classify_send(error)
+            elif job.context is not None and error is job.context._decode_error:
+                job.failure = Failure(Cause.PERMANENT, error)
+            else:
+                job.failure = job.route.policy.classify(error)
+        if self._early_commit_error is not None:
+            failure, self._early_commit_error = self._early_commit_error, None
+            raise failure
+        return is_sent
+
+    async def _call_handler(self, job: Job) -> bool:
+        """Put the handler's sends into the job. Return False if they must wait, because an early commit has failed."""
+        route, message = job.route, job.message
+        context = job.new_context()
+        while self._permits is not None and not await self._permits.acquire(_MAX_RECOVERY_DELAY):
+            pass
+        is_offering, may_send = self._batch.is_automatic and self._jobs[0] is not job, True
+        if is_offering:
+            self._offer.append(self._early_commit_done)
+        started = monotonic()
+        if route.settings.time_limit is not None:
+            context.deadline = started + route.settings.time_limit
+        self._running = job, started
+        try:
+            result = await self._runner.call(route.pipeline, context)
+        finally:
+            self._running = None
+            context._closed = True
+            seconds, counters = monotonic() - started, self._counters[route]
+            counters.duration_sum += seconds
+            counters.duration_counts[bisect_left(DURATION_BOUNDS, seconds)] += 1
+            if self._permits is not None:
+                self._permits.release()
+            if is_offering and not self._take_offer():
+                await self._early_commit_done.wait()
+                self._early_commit_done = Event()
+                may_send = self._jobs[0] is job
+        reply = None if result is None else create_reply(message, result)
+        job.sends, job.reply = context.sent[:], None
+        if reply is not None and reply.destination.is_temporary:
+            job.reply = reply
+        elif reply is not None:
+            job.sends.append(reply)
+        return may_send
+
+    def _take_offer(self) -> Event | None:
+        try:
+            return self._offer.pop()
+        except IndexError:
+            return None
+
+    async def _commit_early(self, finished: Event) -> None:
+        try:
+            await self._commit()
+        except BaseException as error:
+            self._early_commit_error = error
+        finally:
+            finished.set()
+
+    # Committing
+
+    async def _settle(self, keep: Job | None = None) -> bool:
+        """Bring every message in hand, except ``keep``, to its commit. Return whether the first try did that."""
+        await self._commit()
+        if not self._jobs or self._jobs[0] is keep:
+            return True
+        self._batch.reset()
+        self._session.set_prefetch(min(self._batch.prefetch, self._session.consumer._core.prefetch))
+        while self._jobs and self._jobs[0] is not keep:
+            await self._resolve(self._jobs[0])
+        return False
+
+    async def _commit(self) -> None:
+        """Commit the messages whose sends have been started, and finish those that succeed."""
+        error = await self._session.commit()
+        jobs = self._jobs
+        if error is not None:
+            jobs[0].failure = classify_send(error)
+        done = [job for job in jobs if job.is_committed]
+        if not done:
+            return
+        self._jobs = [] if len(done) == len(jobs) else [job for job in jobs if not job.is_committed]
+        self._problem = None
+        for job in done:
+            if job.reply is not None:
+                await self._session.send_reply(job.reply)
+            removal, counters = job.removal, self._counters[job.route]
+            if removal is not None and removal.action is Action.REQUEUE:
+                counters.retried += 1
+                continue
+            if self._shared.observers:
+                await self._notify(job, None if removal is None else removal.error)
+            if removal is None:
+                counters.processed += 1
+            else:
+                _log.warning("moved %s to %s", job, job.route.settings.dead_letter)
+                counters.dead_lettered += 1
+
+    async def _notify(self, job: Job, error: Exception | None) -> None:
+        context = job.context or job.new_context()
+        context.close()
+        for observer in self._shared.observers:
+            try:
+                await call_observer(observer, context, error)
+            except Exception:
+                _log.exception("an observer failed on %s", job)
+
+    # Failures
+
+    async def _resolve(self, job: Job) -> None:
+        """Work on the oldest message in hand, alone, until it is committed."""
+        while not job.is_committed:
+            self._session.check(job)
+            if job.failure is not None:
+                failure, job.failure = job.failure, None
+                await self._act_on(job, failure)
+            await self._attempt(job, careful=True)
+            await self._commit()
+
+    async def _act_on(self, job: Job, failure: Failure) -> None:
+        """Carry out the policy's decision, so that the next attempt can follow."""
+        counters, removal, attempts = self._counters[job.route], job.removal, job.attempts
+        if failure.cause is Cause.FAILED and removal is None and self.transacted:
+            job.sends = None  # the refused sends were rolled back, and the next attempt may choose others
+        expiration = job.message.jms_expiration
+        expires_in = (expiration - self._session.core.wall_milliseconds()) / 1000 if expiration else None
+        decision = job.route.policy.decide(job, failure, monotonic(), expires_in)
+        if job.attempts > attempts:
+            self._problem = None
+            counters.errors[error_type(failure.error)] += 1
+            _log.error("%s failed on %s (attempt %d)", job.route.name, job, job.attempts, exc_info=failure.error)
+        if decision.action in (Action.DEAD_LETTER, Action.REQUEUE):
+            self._remove(job, decision)
+            return
+        if decision.action is Action.RETRY:
+            counters.retried += 1
+            if removal is not None:
+                _log.warning("cannot requeue %s, so it is held until its next attempt: %s", job, failure.error)
+        elif removal is None:
+            self._report_pause(job, f"{job.route.name} is paused on {job}", decision.error)
+        else:
+            self._report_pause(job, f"cannot move {job} to {job.route.settings.dead_letter}", decision.error)
+        if removal is not None and not removal.is_final:  # the message is still here, so it gets another chance
+            job.removal = job.replacement = job.reply = None
+            job.sends = None if self.transacted and not removal.note else job.sends
+        await self._wait(job, decision.delay)
+
+    def _remove(self, job: Job, decision: Decision) -> None:
+        """Replace a job's sends with its dead letter or delayed copy."""
+        message, settings = job.message, job.route.settings
+        job.removal, job.reply = decision, None
+        if decision.action is Action.REQUEUE:
+            queue, now = self._group.retry_queue, self._session.core.wall_milliseconds()
+            assert queue is not None
+            job.replacement = [create_retry(message, queue, job.attempts, decision.delay, now)]
+            return
+        source = settings.source.destination
+        job.replacement = [create_dead_letter(message, source, settings.dead_letter, decision, job.attempts)]
+        if settings.reply_errors:
+            job.reply = create_error_reply(message, decision.error)
+
+    def _on_blocked(self, job: Job, error: JMSError) -> bool:
+        self._report_pause(job, f"{job.route.name} is paused on {job}", error)
+        if job.removal is not None:
+            return job.removal.action is Action.REQUEUE
+        return job.route.policy.pause_has_ended(job, monotonic())
+
+    def _report_pause(self, job: Job, situation: str, error: Exception) -> None:
+        self._problem = f"{situation}: {error_type(error)}: {error}"
+        if situation != job.reported:
+            job.reported = situation
+            self._counters[job.route].paused += 1
+            _log.warning("%s; keeping the message, and trying again", self._problem, exc_info=error)
+
+    async def _wait(self, job: Job, seconds: float) -> None:
+        if await self._stopping.wait(seconds):
+            raise Abandoned
+        self._session.check(job)

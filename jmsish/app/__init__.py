@@ -4,6 +4,15 @@ The two classes themselves are in ``jmsish.sync`` and ``jmsish.aio``.
 """
 
 from jmsish.app.context import DeliveryOptions, ListenerContext, OutgoingMessage, SendOptions
-from jmsish.app.health import WorkerHealth
+from jmsish.app.health import ListenerHealth, WorkerHealth
+from jmsish.app.listeners import Listeners
 
-__all__ = ["DeliveryOptions", "ListenerContext", "OutgoingMessage", "SendOptions", "WorkerHealth"]
+__all__ = [
+    "DeliveryOptions",
+    "ListenerContext",
+    "ListenerHealth",
+    "Listeners",
+    "OutgoingMessage",
+    "SendOptions",
+    "WorkerHealth",
+]

@@ -3,14 +3,26 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Awaitable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from functools import partial
 from typing import Any, NamedTuple, TypedDict
 
 from typing_extensions import Unpack
 
-from jmsish._api.arguments import Body, Duration, compose_message, to_destination
+from jmsish._api.arguments import (
+    Body,
+    Duration,
+    MessageID,
+    check_priority,
+    compose_message,
+    to_destination,
+    to_message_id,
+    to_seconds,
+)
+from jmsish._api.producer import set_properties
+from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.destination import Destination
-from jmsish.errors import IllegalStateError
+from jmsish.errors import IllegalStateError, MessageFormatError
 from jmsish.message import Message, body_to_message, json_message
 from jmsish.modes import DeliveryMode
 
@@ -23,7 +35,7 @@ class DeliveryOptions(TypedDict, total=False):
     priority: int | None
     time_to_live: Duration | None
     delivery_delay: Duration | None
-    message_id: Any
+    message_id: MessageID | None
     type: str | None
 
 
@@ -43,6 +55,40 @@ def check_send_options(options: Mapping[str, object], known: frozenset[str] = Se
 def snapshot_message(body: Body, json: object) -> Message:
     """Return a message that shares no mutable state with the caller's value."""
     return compose_message(copy.copy(body) if isinstance(body, Message) else body, json)
+
+
+def _check_option_values(options: SendOptions, validate_names: bool) -> None:
+    """Raise what the producer would, while the handler can still catch it."""
+    trial = Message()
+    trial.validate_property_names = validate_names
+    if properties := options.get("properties"):
+        set_properties(trial, properties)
+        options["properties"] = dict(properties)
+    trial.jms_correlation_id = options.get("correlation_id")
+    trial.jms_type = options.get("type")
+    for name, check in _OPTION_CHECKS.items():
+        if (value := options.get(name)) is not None:
+            check(value)
+
+
+def _check_text(text: str) -> str:
+    try:
+        text.encode()
+    except UnicodeEncodeError as error:
+        raise MessageFormatError(
+            f"the text cannot be encoded as UTF-8: {error.reason} at index {error.start}"
+        ) from None
+    return text
+
+
+_OPTION_CHECKS: Mapping[str, Callable[[Any], object]] = {
+    "delivery_mode": DeliveryMode,
+    "priority": check_priority,
+    "time_to_live": partial(to_seconds, name="time_to_live"),
+    "delivery_delay": partial(to_seconds, name="delivery_delay"),
+    "message_id": to_message_id,
+    "reply_to": to_destination,
+}
 
 
 class OutgoingMessage(NamedTuple):
@@ -79,16 +125,28 @@ class ListenerContext:
     Attributes:
         attempt: The number of this attempt, starting at 1. Earlier deliveries of the message count as attempts.
         sent: The sends so far, in order.
+        state: A dict for this attempt, in which middleware can pass values to the handler.
+        destination: The listener's destination, or None outside a worker.
+        subscription: The name of the listener's subscription, or None.
+        deadline: The value of ``time.monotonic()`` at which the listener's ``time_limit`` ends, or None.
     """
 
-    __slots__ = ("_closed", "_copy", "_message", "attempt", "sent")
+    __slots__ = (
+        "_closed", "_copy", "_decode_error", "_message", "attempt", "deadline", "destination", "sent", "state",
+        "subscription",
+    )  # fmt: skip
 
     def __init__(self, message: Message | None = None, attempt: int = 1) -> None:
         self._message = Message() if message is None else message
         self._copy: Message | None = None
         self._closed = False
+        self._decode_error: Exception | None = None
         self.attempt = attempt
         self.sent: list[OutgoingMessage] = []
+        self.state: dict[str, Any] = {}
+        self.destination: Destination | None = None
+        self.subscription: str | None = None
+        self.deadline: float | None = None
 
     @property
     def message(self) -> Message:
@@ -112,20 +170,26 @@ class ListenerContext:
             An awaitable, for symmetry with other asyncio calls. Awaiting it is optional.
 
         Raises:
-            MessageFormatError: The body cannot be encoded.
+            MessageFormatError: The body or a property cannot be encoded.
+            ValueError: An option or a property name is invalid.
             IllegalStateError: The handler has already returned.
         """
         if self._closed:
             raise IllegalStateError("cannot send after the handler has returned: use a JMSTemplate for background work")
+        validate_names = self._message.validate_property_names  # the worker's option
         if options:
             check_send_options(options)
-            if properties := options.get("properties"):
-                options["properties"] = dict(properties)
+            is_lenient = isinstance(body, Message) and not body.validate_property_names
+            _check_option_values(options, validate_names and not is_lenient)
         content: Message | str
         if body is ... and json is not ...:
             content = json_message(json)
+        elif isinstance(body, str) and json is ...:
+            content = body if body.isascii() else _check_text(body)
         else:
-            content = body if isinstance(body, str) and json is ... else snapshot_message(body, json)
+            content = compose_message(
+                copy_for_forwarding(body) if isinstance(body, Message) else body, json, validate_names
+            )
         self.sent.append(OutgoingMessage(to_destination(destination), content, options))
         return COMPLETED
 

@@ -1,8 +1,47 @@
-"""The status that a worker reports."""
+"""The status that a worker reports, and the counters behind it."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from jmsish.app.job import Job
+from jmsish.app.routing import Route
+from jmsish.destination import Destination
+
+DURATION_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, float("inf"))
+"""The upper bounds, in seconds, of the histogram of handler durations."""
+
+
+@dataclass(frozen=True)
+class ListenerHealth:
+    """A snapshot of one listener. The counters mean the same as those of :class:`~jmsish.WorkerHealth`."""
+
+    name: str
+    """The handler's name."""
+    destination: Destination
+    """The destination that it listens on."""
+    processed: int
+    failures: int
+    retried: int
+    dead_lettered: int
+    paused: int
+    errors: Mapping[str, int]
+    """The failed attempts, by the name of the exception's class."""
+    in_flight: int
+    """Number of messages that have been received and not yet committed. Prefetched ones are not included."""
+    held: tuple[str, ...]
+    """The IDs of those messages."""
+    oldest_running: float
+    """Seconds for which the oldest running handler has run, or 0."""
+    problem: str | None
+    """The reason why the listener cannot make progress, or None."""
+    duration_sum: float
+    """Total seconds spent in the handler and its middleware."""
+    duration_counts: tuple[int, ...]
+    """Number of handler calls in each bucket of a histogram, whose bounds run from 5 ms to infinity."""
 
 
 @dataclass(frozen=True)
@@ -23,6 +62,66 @@ class WorkerHealth:
     """Number of messages moved to a dead-letter destination."""
     problem: str | None
     """The reason why the worker is unhealthy, or None."""
+    alive: bool = True
+    """False while a handler runs beyond its ``time_limit``, which only a restart may cure."""
+    retried: int = 0
+    """Number of failed attempts that were followed by a retry."""
+    paused: int = 0
+    """Number of times that a message began to wait for a dependency or a target."""
+    listeners: tuple[ListenerHealth, ...] = field(default=(), repr=False, compare=False)
+    """The state of each listener."""
 
     def __bool__(self) -> bool:
         return self.healthy
+
+
+class Counters:
+    """The counts of one listener in one slot. No two threads write the same count, so none needs a lock."""
+
+    __slots__ = ("dead_lettered", "duration_counts", "duration_sum", "errors", "paused", "processed", "retried")
+
+    def __init__(self) -> None:
+        self.processed = self.retried = self.dead_lettered = self.paused = 0
+        self.errors: Counter[str] = Counter()
+        self.duration_sum = 0.0
+        self.duration_counts = [0] * len(DURATION_BOUNDS)
+
+
+class SlotState(NamedTuple):
+    """A snapshot of one unit of concurrency."""
+
+    counters: Mapping[Route, Counters]
+    jobs: Sequence[Job]
+    running: Job | None
+    running_for: float
+    problem: str | None
+
+    @property
+    def is_overdue(self) -> bool:
+        limit = None if self.running is None else self.running.route.settings.time_limit
+        return limit is not None and self.running_for > limit
+
+
+def summarize(route: Route, slots: Sequence[SlotState]) -> ListenerHealth:
+    """Add up the state of a listener over the slots that run it."""
+    counters = [slot.counters[route] for slot in slots]
+    jobs = [job for slot in slots for job in slot.jobs if job.route is route]
+    errors: Counter[str] = Counter()
+    for each in counters:
+        errors.update(dict(each.errors))  # copied first, because the slot may add to it
+    return ListenerHealth(
+        name=route.name,
+        destination=route.settings.source.destination,
+        processed=sum(each.processed for each in counters),
+        failures=sum(errors.values()),
+        retried=sum(each.retried for each in counters),
+        dead_lettered=sum(each.dead_lettered for each in counters),
+        paused=sum(each.paused for each in counters),
+        errors=dict(errors),
+        in_flight=len(jobs),
+        held=tuple(job.message.jms_message_id or "(no ID)" for job in jobs),
+        oldest_running=max((s.running_for for s in slots if s.running and s.running.route is route), default=0.0),
+        problem=next(filter(None, (slot.problem for slot in slots)), None),
+        duration_sum=sum(each.duration_sum for each in counters),
+        duration_counts=tuple(map(sum, zip(*(each.duration_counts for each in counters), strict=True))),
+    )

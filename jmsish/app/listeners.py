@@ -1,85 +1,178 @@
-"""The settings of a worker's listener, and its retry policy."""
+"""Declares listeners and middleware, on a worker or apart from one."""
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Literal, TypeVar
 
-from jmsish._api.arguments import check_integer
+from jmsish._api.arguments import Duration, check_selector, to_destination, to_positive_seconds, to_seconds
+from jmsish.app.dead_letters import default_dead_letter_queue
+from jmsish.app.handlers import Handler
+from jmsish.app.middleware import Middleware, check_middleware
+from jmsish.app.policy import RetryPolicy
+from jmsish.app.routing import Flow, ListenerSettings, Source
 from jmsish.destination import Destination
-from jmsish.errors import JMSError, MessageFormatError
-from jmsish.message import Message
 
-_MAX_REMEMBERED_ROLLBACKS = 1000
-
-
-class RetryPolicy:
-    """Computes retry delays, and carries a message's attempt count across a rollback."""
-
-    def __init__(self, max_attempts: int, max_deliveries: int, backoff: float, max_backoff: float) -> None:
-        self.max_attempts = check_integer(max_attempts, "max_attempts", 1)
-        self.max_deliveries = check_integer(max_deliveries, "max_deliveries", 1)
-        self._backoff = backoff
-        self._max_backoff = max(backoff, max_backoff)
-        self.rollbacks: OrderedDict[str, tuple[int, Exception]] = OrderedDict()
-        """The attempts and last error of each rolled-back message, by message ID."""
-
-    def delay(self, failures: int) -> float:
-        """Return the seconds to wait after a number of failed attempts."""
-        return min(self._backoff * 2.0 ** min(failures - 1, 64), self._max_backoff)
-
-    def record_rollback(self, message: Message, attempts: int, error: Exception) -> None:
-        if message.jms_message_id is not None:
-            self.rollbacks[message.jms_message_id] = (attempts, error.with_traceback(None))
-            if len(self.rollbacks) > _MAX_REMEMBERED_ROLLBACKS:  # the oldest was probably redelivered elsewhere
-                self.rollbacks.popitem(last=False)
-
-    def history(self, message: Message) -> tuple[int, Exception | None]:
-        """Return the number of earlier attempts for a new delivery, and the last error if this process saw it."""
-        attempts = max(message.delivery_count - 1, 0)
-        if rollback := self.rollbacks.pop(message.jms_message_id or "", None):
-            return max(attempts, rollback[0]), rollback[1]
-        return attempts, None
-
-    def check_deliveries(self, message: Message) -> JMSError | None:
-        """Return the reason why a delivery must not reach the handler, or None."""
-        count = message.delivery_count
-        if not count:  # see MessageConsumer.include_unreadable
-            return MessageFormatError("malformed message; the body is its raw AMQP")
-        if count > self.max_deliveries:
-            return JMSError(
-                f"delivered {count - 1} times without a commit; it, or a message before it, may crash the worker"
-            )
-        return None
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+_Middleware = TypeVar("_Middleware", bound=Middleware)
+_Errors = type[Exception] | Iterable[type[Exception]]
 
 
-@dataclass(frozen=True)
-class ListenerSettings:
-    """The validated arguments of ``Worker.listener``."""
+class Listeners:
+    """A set of listeners that needs no broker URL. Declare one in any module, and pass it to ``Worker.include``."""
 
-    destination: Destination
-    dead_letter: Destination
-    retry: RetryPolicy
-    concurrency: int
-    batch_size: int
-    prefetch: int
-    selector: str | None
-    subscription: str | None
-    durable: bool
-    shared: bool
+    def __init__(self) -> None:
+        self._listeners: list[tuple[ListenerSettings, Handler]] = []
+        self._middleware: list[Middleware] = []
 
-    def __post_init__(self) -> None:
-        check_integer(self.concurrency, "concurrency", 1, 1000)
-        check_integer(self.batch_size, "batch_size", 1, 0xFFFF)
-        check_integer(self.prefetch, "prefetch", 0, 0xFFFF)
-        if self.dead_letter == self.destination:
-            raise ValueError(f"dead_letter must differ from the listener's destination, {self.destination}")
-        if bool(self.subscription) != bool(self.durable or self.shared):
-            raise ValueError("subscription=NAME must be used together with durable=True, shared=True or both")
-        if self.subscription and not self.destination.is_topic:
-            raise ValueError(f"a subscription requires a topic, not {self.destination}: use 'topic://NAME'")
-        if self.destination.is_topic and self.concurrency > 1 and not self.shared:
-            raise ValueError(
-                f"concurrency={self.concurrency} on {self.destination} requires a shared subscription: "
-                "pass subscription=NAME and shared=True"
-            )
+    def listener(
+        self,
+        destination: Destination | str,
+        *,
+        concurrency: int = 1,
+        max_attempts: int = 5,
+        backoff: Duration = 1.0,
+        max_backoff: Duration = 60.0,
+        dead_letter: Destination | str | None = None,
+        max_deliveries: int = 8,
+        batch_size: int | Literal["auto"] = 1,
+        prefetch: int | None = None,
+        selector: str | None = None,
+        subscription: str | None = None,
+        durable: bool = False,
+        shared: bool = False,
+        type: str | None = None,
+        retry: Literal["hold", "requeue"] = "hold",
+        dead_letter_on: _Errors = (),
+        pause_on: _Errors = (),
+        max_pause: Duration | None = 3600.0,
+        time_limit: Duration | None = None,
+        reply_errors: bool = False,
+        middleware: Iterable[Middleware] = (),
+    ) -> Callable[[_Function], _Function]:
+        """Return a decorator that registers a handler and leaves the function unchanged.
+
+        The annotation of the handler's first parameter selects what it receives: a ``Message`` (also without an
+        annotation), ``str``, ``bytes``, or JSON decoded as a ``dict``, dataclass or pydantic model. An optional second
+        parameter receives a ``ListenerContext``.
+
+        If the handler returns, the message is committed, and a result other than None is sent to its reply-to. If the
+        handler raises, its sends are discarded and it is called again. A body that cannot be decoded is dead-lettered
+        without retries.
+
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            concurrency: The number of messages handled at the same time. Above 1, their order is kept only within a
+                message group.
+            max_attempts: The number of failed attempts after which a message is dead-lettered.
+            backoff: Seconds before the first retry. The delay doubles with each further retry.
+            max_backoff: Seconds at which the delay stops growing.
+            dead_letter: The destination for failed messages. The default is the queue ``NAME.dead``, named after the
+                subscription or destination. If this destination refuses a message, the worker keeps the message and
+                tries again, so the handler may run more than ``max_attempts`` times.
+            max_deliveries: The number of uncommitted deliveries, caused by crashes or lost connections, after which a
+                message is dead-lettered without being handled. Keep it below the broker's own delivery limit.
+            batch_size: The maximum number of messages per commit, or ``"auto"`` to adapt it to the backlog. The handler
+                still receives one at a time, and the worker never waits for a batch to fill. A crash repeats a batch.
+            prefetch: The number of messages reserved for each unit of concurrency; by default, the batch size.
+                With 0, no message waits behind a slow one, but each costs an extra round trip.
+            selector: A JMS message selector.
+            subscription: The name of a durable or shared topic subscription.
+            durable: Whether the subscription collects messages while no worker is connected.
+            shared: Whether several consumers can divide the subscription's messages between them.
+            type: The JMSType to handle. The listeners of a destination then share a consumer, which keeps the order.
+                Other types go to the listener without a type, or else are dead-lettered.
+            retry: ``"hold"`` keeps a failed message, and those behind it, until its next attempt. ``"requeue"`` sends
+                a delayed copy and moves on, which gives up the order.
+            dead_letter_on: Exception classes for which a message is dead-lettered without retries.
+            pause_on: Exception classes that mean a dependency is down. The message waits, and no attempt is counted.
+            max_pause: Seconds after which a paused message is dead-lettered. None has no limit.
+            time_limit: Seconds allowed for each attempt. A coroutine is then cancelled. A thread cannot be, so its
+                stack is logged and ``health.alive`` is false until it ends.
+            reply_errors: Whether dead-lettering a request makes its sender's ``request`` raise ``RemoteError``.
+            middleware: Middleware for this listener only, outermost first; see ``middleware``.
+
+        Returns:
+            The decorator. It can also be called directly, as in ``worker.listener("orders")(service.handle)``.
+
+        Raises:
+            ValueError: An argument is out of range, or conflicts with another.
+            TypeError: The handler's signature or annotation is not supported.
+            ImportError: The handler's annotation requires pydantic, which is not installed.
+            InvalidSelectorError: The selector is invalid.
+            IllegalStateError: The worker is running.
+        """
+        if callable(destination):
+            raise TypeError("listener() requires a destination, as in @worker.listener('orders')")
+        if retry not in ("hold", "requeue"):
+            raise ValueError(f"retry must be 'hold' or 'requeue', not {retry!r}")
+        if type is not None and not isinstance(type, str):
+            raise TypeError(f"type must be a string, such as 'order.placed', not {type!r}")
+        if callable(middleware):
+            raise TypeError("middleware must be a list of functions, as in middleware=[audit]")
+        source = to_destination(destination)
+        if dead_letter is None:
+            dead_letter = default_dead_letter_queue(source, subscription)
+        settings = ListenerSettings(
+            source=Source(source, check_selector(selector), subscription or None, bool(durable), bool(shared)),
+            flow=Flow(concurrency, batch_size, prefetch),
+            policy=RetryPolicy(
+                max_attempts,
+                max_deliveries,
+                to_seconds(backoff, "backoff"),
+                to_seconds(max_backoff, "max_backoff"),
+                None if max_pause is None else to_seconds(max_pause, "max_pause"),
+                retry == "requeue",
+                _to_error_classes(dead_letter_on, "dead_letter_on"),
+                _to_error_classes(pause_on, "pause_on"),
+            ),
+            dead_letter=to_destination(dead_letter),
+            type=type,
+            time_limit=None if time_limit is None else to_positive_seconds(time_limit, "time_limit"),
+            reply_errors=bool(reply_errors),
+            middleware=tuple(map(check_middleware, middleware)),
+        )
+        self._check_source(settings.source)
+
+        def register(function: _Function) -> _Function:
+            self._add(self._listeners, (settings, Handler(function)))
+            return function
+
+        return register
+
+    def middleware(self, function: _Middleware) -> _Middleware:
+        """Register a function that runs around decoding and the handler, for each attempt of every listener here.
+
+        It is called as ``function(context, call_next)`` in the handler's thread. ``call_next()`` runs the rest and
+        returns the handler's result. What the function returns or raises counts as the handler's. Middleware that is
+        registered first runs outermost. For async handlers, use ``async def`` and await ``call_next()``.
+
+        Args:
+            function: The middleware.
+
+        Returns:
+            The function, so that this method works as a decorator.
+
+        Raises:
+            TypeError: The function has another signature, or is plain while a handler is async.
+            IllegalStateError: The worker is running.
+        """
+        self._add(self._middleware, check_middleware(function))
+        return function
+
+    def _check_source(self, source: Source) -> None:
+        """Raise if the connection cannot read the source. Only a worker knows its connection."""
+
+    def _add(self, items: list[Any], item: object) -> None:
+        items.append(item)
+
+    def _all_listeners(self) -> Iterator[tuple[ListenerSettings, Handler]]:
+        for settings, handler in self._listeners:
+            yield settings.inside(self._middleware), handler
+
+
+def _to_error_classes(value: _Errors, name: str) -> tuple[type[Exception], ...]:
+    classes = tuple(value) if isinstance(value, Iterable) else (value,)
+    if not all(isinstance(each, type) and issubclass(each, Exception) for each in classes):
+        raise TypeError(f"{name} must be a tuple of exception classes, not {value!r}")
+    return classes

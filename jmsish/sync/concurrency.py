@@ -5,15 +5,16 @@ Names are looked up in ``threading`` and ``time`` on use, so that gevent can pat
 
 from __future__ import annotations
 
-import inspect
 import os
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextvars import copy_context
+from types import TracebackType
 
-from jmsish.app.context import COMPLETED, ListenerContext
-from jmsish.app.handlers import Handler
+from jmsish.app.context import ListenerContext
+from jmsish.app.middleware import Pipeline, thread_traceback
 
 
 def sleep(seconds: float) -> None:
@@ -95,25 +96,28 @@ def has_ended(scope: Scope) -> bool:
     return scope != os.getpid()
 
 
-def check_handler(handler: Handler) -> None:
-    if handler.is_async:
-        raise TypeError(f"handler {handler.name} is async: use a plain function, or jmsish.aio.Worker")
+def check_code(name: str, is_async: bool) -> None:
+    if is_async:
+        raise TypeError(f"{name} is async: use a plain function, or jmsish.aio.Worker")
+
+
+def call_observer(observer: Callable[..., object], *arguments: object) -> None:
+    observer(*arguments)
 
 
 class HandlerRunner:
-    """Calls a worker's handler directly, in the caller's thread."""
+    """Calls a slot's handlers directly, in the caller's thread."""
 
-    def __init__(self, handler: Handler) -> None:
-        self._handler = handler
+    def __init__(self, pipelines: Sequence[Pipeline], name: str) -> None:
+        self._thread = threading.get_ident()
 
-    def call(self, body: object, context: ListenerContext) -> object:
-        result = self._handler.call(body, context)
-        if result is None or result is COMPLETED:  # the result of context.send() is not a reply
-            return None
-        if inspect.iscoroutine(result):
-            result.close()
-            raise TypeError(f"handler {self._handler.name} returned a coroutine: use jmsish.aio.Worker")
-        return result
+    def call(self, pipeline: Pipeline, context: ListenerContext) -> object:
+        result = copy_context().run(pipeline.call_plain, context)
+        return None if result is None else pipeline.check_result(result)
+
+    def traceback(self) -> TracebackType | None:
+        """Return the stack of the running handler."""
+        return thread_traceback(self._thread)
 
     def close(self) -> None:
         """Do nothing: only the asyncio version owns a thread."""

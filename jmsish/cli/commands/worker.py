@@ -1,14 +1,17 @@
-"""`jmsish worker`: import a Worker and run it."""
+"""`jmsish worker`: import workers and outbox relays, and run them."""
 
 from __future__ import annotations
 
 import argparse
 import importlib
+import inspect
 import logging
 import os
 import sys
 import traceback
+from contextlib import ExitStack
 from types import ModuleType
+from typing import Any, NoReturn
 
 import jmsish
 from jmsish.cli.errors import CommandError, UsageError
@@ -17,8 +20,9 @@ from jmsish.cli.parsing import OneLineParser
 
 EPILOG = """\
 examples:
-  jmsish worker billing                 run the object named "worker" in billing.py
-  jmsish worker shop.tasks:invoices
+  jmsish worker billing                     run the object named "worker" in billing.py
+  jmsish worker shop.tasks:create_worker    call a function without arguments, and run what it returns
+  jmsish worker billing billing:relay       also run an outbox relay
 
 Modules are also searched for in the current directory. On SIGTERM or Ctrl-C, the running handlers finish and the
 command exits with status 0. A second signal ends it immediately, and the broker redelivers uncommitted messages.
@@ -27,33 +31,66 @@ command exits with status 0. A second signal ends it immediately, and the broker
 
 def configure(parser: OneLineParser) -> None:
     parser.set_command(run, "Import a jmsish.Worker or jmsish.aio.Worker, and run it until it is stopped.", EPILOG)
-    parser.add_argument("worker", metavar="MODULE[:NAME]", help="the module and variable (default name: worker)")
+    parser.add_argument(
+        "worker", metavar="MODULE[:NAME]", help="the module, and its variable or factory (default name: worker)"
+    )
+    parser.add_argument("relays", metavar="MODULE:NAME", nargs="*", help="outbox relays to run beside it")
 
 
 def run(arguments: argparse.Namespace) -> int:
-    worker = load_worker(arguments.worker)
-    with log_to_stderr(None if logging.getLogger("jmsish").hasHandlers() else "info"):
-        if isinstance(worker, jmsish.Worker):
-            worker.run()
-        else:
+    targets = [load_target(reference) for reference in (arguments.worker, *arguments.relays)]
+    workers = [target for target in targets if isinstance(target, jmsish.Listeners)]
+    if len(workers) > 1:
+        raise UsageError("only one worker can run: add the other listeners to it with worker.include()")
+    main: Any = workers[0] if workers else targets[0]
+    with log_to_stderr(None if logging.getLogger("jmsish").hasHandlers() else "info"), ExitStack() as stack:
+        for relay in targets:
+            if relay is not main:
+                stack.enter_context(relay)
+        if inspect.iscoroutinefunction(main.run):
             import asyncio  # slow to import, and a threaded worker does not need it
 
-            asyncio.run(worker.run())
+            asyncio.run(main.run())
+        else:
+            main.run()
     return 0
 
 
-def load_worker(reference: str) -> jmsish.Worker | jmsish.aio.Worker:
+def load_target(reference: str) -> Any:
+    """Return the worker or relay that ``MODULE:NAME`` names, calling a factory if necessary."""
     module_name, _, name = reference.partition(":")
-    name = name or "worker"
+    name = name.removesuffix("()") or "worker"
     if module_name.endswith(".py") or not all(part.isidentifier() for part in module_name.split(".")):
         raise UsageError(f"invalid module name {module_name!r}: expected a form such as shop.tasks:worker")
     module = import_application(module_name)
     if not hasattr(module, name):
         raise UsageError(f"module {module_name!r} has no variable {name!r}: name the worker with MODULE:NAME")
-    worker = getattr(module, name)
-    if not isinstance(worker, (jmsish.Worker, jmsish.aio.Worker)):
-        raise UsageError(f"{module_name}:{name} has type {type(worker).__name__}: expected a jmsish.Worker")
-    return worker
+    target, verb = getattr(module, name), "has"
+    if _is_factory(target):
+        try:
+            target, verb = target(), "returned"
+        except Exception as error:
+            _fail_with_traceback(error, f"{module_name}:{name} failed")
+    is_runnable = hasattr(target, "run") and (hasattr(target, "__enter__") or hasattr(target, "__aenter__"))
+    if isinstance(target, type) or not is_runnable:
+        raise UsageError(
+            f"{module_name}:{name} {verb} type {type(target).__name__}: expected a jmsish.Worker, a relay, or a plain "
+            "function without arguments that returns one"
+        )
+    return target
+
+
+def _is_factory(target: Any) -> bool:
+    try:
+        inspect.signature(target).bind()
+    except (TypeError, ValueError):
+        return False
+    return not inspect.iscoroutinefunction(target)
+
+
+def _fail_with_traceback(error: Exception, summary: str) -> NoReturn:
+    print(mask_secrets("".join(traceback.format_exception(error))), end="", file=sys.stderr)
+    raise CommandError(f"{summary}; see the traceback above") from None
 
 
 def import_application(name: str) -> ModuleType:
@@ -64,5 +101,4 @@ def import_application(name: str) -> ModuleType:
     except Exception as error:
         if isinstance(error, ModuleNotFoundError) and f"{name}.".startswith(f"{error.name}."):
             raise
-        print(mask_secrets("".join(traceback.format_exception(error))), end="", file=sys.stderr)
-        raise CommandError(f"cannot import module {name!r}; see the traceback above") from None
+        _fail_with_traceback(error, f"cannot import module {name!r}")

@@ -11,8 +11,8 @@ def app(request):
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
+def broker(request):
+    with jmsish.EmbeddedBroker(config=getattr(request, "param", None)) as broker:
         yield broker
 
 

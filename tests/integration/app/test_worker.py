@@ -9,7 +9,7 @@ import pydantic
 import pytest
 
 import jmsish
-from jmsish.app.listeners import RetryPolicy
+from jmsish.app.policy import RetryPolicy
 from jmsish.cli.main import main
 from jmsish.codec.message.encoder import encode_message
 from jmsish.message.fields import AMQP_VALUE, MESSAGE_TYPE
@@ -107,6 +107,7 @@ def test_dead_letter_keeps_message_and_can_be_moved_back(worker, jms, broker):
     assert properties == {
         "region": "eu",
         "jmsish_error": "RuntimeError: no stock",
+        "jmsish_error_type": "RuntimeError",
         "jmsish_attempts": 3,
         "jmsish_original_destination": "queue://in",
     }
@@ -133,25 +134,24 @@ def test_malformed_and_non_jms_messages_are_dead_lettered(worker, broker):
     worker.listener("in", max_attempts=1)(fail)
     run_until(worker, dead_lettered=2)
     first, second = take(broker.url, "in.dead", 2)
-    assert first.body.endswith(malformed) and second.properties["x-id"] == "01"
+    assert first.body.endswith(malformed) and second.properties["x-id"] == b"\x01"
 
 
+@pytest.mark.parametrize("broker", [{"policy": {"max_message_size": 2000}}], indirect=True)
 def test_refused_send_fails_only_its_own_message(worker, jms, broker):
-    broker.declare_queue("full", max_messages=1, overflow="reject")
-    jms.send("full", "filler")
-
     @worker.listener("in", batch_size=3, max_attempts=3, backoff=0)
     def handle(body: str, context):
         context.send("out", body)
         if body == "b":
-            context.send("full", body)
+            context.send("out", 3000 * body)
 
     for body in "abc":
         jms.send("in", body)
     run_until(worker, processed=2, dead_lettered=1)
     assert take_bodies(broker.url, "out", 2) == ["a", "c"]
     [letter] = take(broker.url, "in.dead")
-    assert letter.body == "b" and "full" in letter.properties["jmsish_error"]
+    assert (letter.body, letter.properties["jmsish_error_type"]) == ("b", "SendRejectedError")
+    assert worker.health.failures == 3
 
 
 @pytest.mark.parametrize(("overflow", "delivery_limit", "timeout"), [("reject", 10, TIMEOUT), ("block", 1, 0.1)])

@@ -33,7 +33,6 @@ def test_retries_outlast_delivery_limit(server):
 
 @pytest.mark.parametrize("target", ["full", "forbidden", "missing"])
 def test_message_survives_refusing_dead_letter_queue(server, target, monkeypatch, caplog):
-    monkeypatch.setattr("jmsish.sync.worker_slot._MIN_RECOVERY_DELAY", 0)
     source, dead = server.create_queue(), server.create_queue(target)
     fillers = 0
     with suppress(jmsish.JMSError), jmsish.JMSTemplate(server.url) as jms:

@@ -1,0 +1,141 @@
+"""Composes middleware, decoding and a handler into one call."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
+from types import TracebackType
+from typing import Any
+
+from jmsish.app.context import COMPLETED, ListenerContext
+from jmsish.app.handlers import Handler
+
+Middleware = Callable[[ListenerContext, Callable[[], Any]], Any]
+
+
+class Pipeline:
+    """A handler inside its middleware. Async middleware may surround plain code, but not the other way round.
+
+    Attributes:
+        call_plain: Runs the plain middleware and then the handler.
+        async_middleware: The middleware to await around ``call_plain``, outermost first.
+    """
+
+    def __init__(self, handler: Handler, middleware: Sequence[Middleware]) -> None:
+        self.handler = handler
+        if handler.is_async:  # jmsish's own middleware has a form for each kind of handler
+            middleware = [getattr(each, "asynchronous", each) for each in middleware]
+        plain = next((index for index, each in enumerate(middleware) if not is_async(each)), len(middleware))
+        self.async_middleware = tuple(middleware[:plain])
+        if plain < len(middleware) and (handler.is_async or any(map(is_async, middleware[plain:]))):
+            raise TypeError(
+                f"middleware {_name(middleware[plain])} is a plain function, so it cannot surround the async code of "
+                f"{handler.name}: define it with async def, and await call_next()"
+            )
+        self.call_plain: Callable[[ListenerContext], Any] = self._call_handler
+        for each in reversed(middleware[plain:]):
+            self.call_plain = partial(self._call_middleware, each, self.call_plain)
+
+    def _call_handler(self, context: ListenerContext) -> Any:
+        try:
+            body = self.handler.decode(context._message)
+        except Exception as error:
+            context._decode_error = error
+            raise
+        return self.handler.call(body, context)
+
+    def _call_middleware(
+        self, middleware: Middleware, inner: Callable[[ListenerContext], Any], context: ListenerContext
+    ) -> Any:
+        def call_next() -> object:
+            earlier = len(context.sent)
+            try:
+                return self.check_result(inner(context))
+            except BaseException:
+                del context.sent[earlier:]  # the middleware may catch the error, and the message is then committed
+                raise
+
+        return self.check_result(middleware(context, call_next))
+
+    async def call_async(
+        self, context: ListenerContext, call_plain: Callable[[], Awaitable[object]], index: int = 0
+    ) -> object:
+        """Await the async middleware from ``index`` on, and inside it ``call_plain``."""
+        if index == len(self.async_middleware):
+            return await call_plain()
+        calls: list[Coroutine[Any, Any, object]] = []
+
+        async def call_inner() -> object:
+            earlier = len(context.sent)
+            try:
+                return await self.call_async(context, call_plain, index + 1)
+            except BaseException:
+                del context.sent[earlier:]
+                raise
+
+        def call_next() -> Awaitable[object]:
+            calls.append(call_inner())
+            return calls[-1]
+
+        middleware = self.async_middleware[index]
+        result = await self.resolve(middleware(context, call_next))
+        for call in calls:
+            if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
+                call.close()
+                raise TypeError(f"middleware {_name(middleware)} did not await call_next(), so the handler never ran")
+        return result
+
+    async def resolve(self, result: object) -> object:
+        """Await a result until it is a value, and check it."""
+        while result is not None and inspect.isawaitable(result):
+            result = await result
+        return None if result is None else self.check_result(result)
+
+    def check_result(self, result: object) -> object:
+        """Return the reply that a result stands for. Raise ``TypeError`` if it shows that the handler never ran."""
+        if result is None or result is COMPLETED:  # the result of context.send() is not a reply
+            return None
+        if inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise TypeError(
+                f"handler {self.handler.name} returned a generator: call context.send() instead of yielding"
+            )
+        if inspect.isawaitable(result):
+            if inspect.iscoroutine(result):
+                result.close()
+            raise TypeError(
+                f"handler {self.handler.name} returned a coroutine that nothing awaits: use jmsish.aio.Worker, and "
+                "async def for its middleware"
+            )
+        return result
+
+
+def check_middleware(middleware: Middleware) -> Middleware:
+    """Return the middleware, or raise ``TypeError`` if it cannot be called as one."""
+    try:
+        inspect.signature(middleware, follow_wrapped=False).bind(None, None)
+    except TypeError:
+        raise TypeError(f"middleware {_name(middleware)} must be a function of (context, call_next)") from None
+    except ValueError:  # a callable written in C may have no signature
+        pass
+    if inspect.isgeneratorfunction(middleware) or inspect.isasyncgenfunction(middleware):
+        raise TypeError(f"middleware {_name(middleware)} is a generator: call call_next() instead of yielding")
+    return middleware
+
+
+def thread_traceback(thread_id: int | None) -> TracebackType | None:
+    """Return the present stack of a thread that is running a pipeline, as a traceback that can be logged."""
+    frame, traceback = sys._current_frames().get(thread_id or 0), None
+    while frame is not None and frame.f_code.co_filename != __file__:  # the frames outside the handler are ours
+        traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno or 0)
+        frame = frame.f_back
+    return traceback
+
+
+def is_async(function: Callable[..., Any]) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
+
+
+def _name(function: object) -> str:
+    return getattr(function, "__qualname__", type(function).__name__)

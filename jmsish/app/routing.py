@@ -1,0 +1,184 @@
+"""Groups a worker's listeners by the consumer that they share, and finds the listener for a message."""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from typing import Literal
+
+from jmsish._api.arguments import check_integer
+from jmsish.app.handlers import Handler
+from jmsish.app.middleware import Middleware, Pipeline
+from jmsish.app.policy import Progress, RetryPolicy
+from jmsish.destination import Destination, Queue
+
+_MAX_REMEMBERED = 1000
+
+
+@dataclass(frozen=True)
+class Source:
+    """What a consumer reads."""
+
+    destination: Destination
+    selector: str | None = None
+    subscription: str | None = None
+    durable: bool = False
+    shared: bool = False
+
+    def __post_init__(self) -> None:
+        if bool(self.subscription) != bool(self.durable or self.shared):
+            raise ValueError("subscription=NAME must be used together with durable=True, shared=True or both")
+        if self.subscription and not self.destination.is_topic:
+            raise ValueError(f"a subscription requires a topic, not {self.destination}: use 'topic://NAME'")
+
+    def check_client_id(self, client_id: str | None) -> None:
+        if self.durable and not self.shared and not client_id:
+            raise ValueError(
+                f"durable subscription {self.subscription!r} requires shared=True or Worker(client_id=...)"
+            )
+
+    @property
+    def outlives_consumer(self) -> bool:
+        """Whether other consumers can get the same messages. A plain topic subscriber has a private queue."""
+        return not self.destination.is_topic or self.subscription is not None
+
+
+@dataclass(frozen=True)
+class Flow:
+    """How many messages a consumer takes at a time."""
+
+    concurrency: int
+    batch_size: int | Literal["auto"]
+    prefetch: int | None
+
+    def __post_init__(self) -> None:
+        check_integer(self.concurrency, "concurrency", 1, 1000)
+        if not isinstance(self.batch_size, str):
+            check_integer(self.batch_size, "batch_size", 1, 0xFFFF)
+        elif self.batch_size != "auto":
+            raise ValueError(f"batch_size must be a number or 'auto', not {self.batch_size!r}")
+        if self.prefetch is not None:
+            check_integer(self.prefetch, "prefetch", 0, 0xFFFF)
+
+
+@dataclass(frozen=True, eq=False)
+class ListenerSettings:
+    """The validated arguments of ``listener``."""
+
+    source: Source
+    flow: Flow
+    policy: RetryPolicy
+    dead_letter: Destination
+    type: str | None
+    time_limit: float | None
+    reply_errors: bool
+    middleware: tuple[Middleware, ...]
+
+    def __post_init__(self) -> None:
+        destination, concurrency = self.source.destination, self.flow.concurrency
+        if self.dead_letter == destination:
+            raise ValueError(f"dead_letter must differ from the listener's destination, {destination}")
+        if destination.is_topic and concurrency > 1 and not self.source.shared:
+            raise ValueError(
+                f"concurrency={concurrency} on {destination} requires a shared subscription: "
+                "pass subscription=NAME and shared=True"
+            )
+        if self.policy.requeues and not self.source.outlives_consumer:
+            raise ValueError(
+                f"retry='requeue' on {destination} would reach every subscriber: pass subscription=NAME, or use 'hold'"
+            )
+
+    def inside(self, middleware: Iterable[Middleware]) -> ListenerSettings:
+        """Return these settings with further middleware on the outside."""
+        return replace(self, middleware=(*middleware, *self.middleware))
+
+
+class Route:
+    """A listener of a running worker."""
+
+    def __init__(self, name: str, settings: ListenerSettings, handler: Handler) -> None:
+        self.name = name
+        self.settings = settings
+        self.policy = settings.policy
+        self.pipeline = Pipeline(handler, settings.middleware)
+
+
+@dataclass(eq=False)
+class ListenerGroup:
+    """The listeners that share a consumer for each unit of concurrency, and the state that those consumers share."""
+
+    routes: dict[str | None, Route]
+    """The listener for each JMSType. None stands for all other types."""
+    source: Source
+    flow: Flow
+    retry_queue: Destination | None = None
+    """Where delayed copies go, if any listener has ``retry="requeue"``."""
+    has_suspects: bool = True
+    """Whether the next message may be one that has killed a worker. Only a look at it can rule that out."""
+    history: OrderedDict[str, Progress] = field(default_factory=OrderedDict)
+    """The progress of messages that went back to the broker, by message ID."""
+
+    def remember(self, message_id: str | None, progress: Progress) -> None:
+        """Keep a message's attempts and pause across a reconnect."""
+        if message_id is not None:
+            kept = self.history[message_id] = Progress()
+            kept.attempts, kept.paused_at = progress.attempts, progress.paused_at
+            if len(self.history) > _MAX_REMEMBERED:  # the oldest was probably redelivered elsewhere
+                self.history.popitem(last=False)
+
+
+def group_listeners(
+    listeners: Iterable[tuple[ListenerSettings, Handler]], client_id: str | None
+) -> list[ListenerGroup]:
+    """Give the listeners of a source one group if any has a type, and otherwise a group each.
+
+    Raises:
+        ValueError: Listeners that share a consumer conflict.
+        TypeError: A listener's middleware does not fit its handler.
+    """
+    by_source: dict[Source, list[Route]] = {}
+    names: Counter[tuple[str, Destination]] = Counter()
+    for settings, handler in listeners:
+        source = settings.source
+        source.check_client_id(client_id)
+        key = handler.name, source.destination
+        names[key] += 1  # metrics need a distinct name for each listener
+        name = handler.name if names[key] == 1 else f"{handler.name}#{names[key]}"
+        by_source.setdefault(source, []).append(Route(name, settings, handler))
+    groups = []
+    for routes in by_source.values():
+        is_typed = any(route.settings.type is not None for route in routes)
+        groups += [_create_group(each, client_id) for each in ([routes] if is_typed else [[one] for one in routes])]
+    return groups
+
+
+def _create_group(routes: list[Route], client_id: str | None) -> ListenerGroup:
+    source, flow = routes[0].settings.source, routes[0].settings.flow
+    group = ListenerGroup({}, source, flow, has_suspects=source.outlives_consumer)
+    for route in routes:
+        other = group.routes.setdefault(route.settings.type, route)
+        if other is not route:
+            raise ValueError(
+                f"{other.name} and {route.name} both have type={route.settings.type!r} on {source.destination}: "
+                "give each listener its own type"
+            )
+        if route.settings.flow != flow:
+            raise ValueError(
+                f"{routes[0].name} and {route.name} share a consumer of {source.destination}: give them the same "
+                "concurrency, batch_size and prefetch"
+            )
+    if any(route.policy.requeues for route in routes):
+        # A copy sent to a topic would reach every subscription, so each has a queue for its retries.
+        name = ".".join(filter(None, (client_id, source.subscription, "retry")))
+        group.retry_queue = Queue(name) if source.subscription else source.destination
+    return group
+
+
+def find_competitors(groups: Iterable[ListenerGroup]) -> list[list[Route]]:
+    """Return each set of listeners that divide a source's messages between them at random."""
+    by_source: dict[Source, list[Route]] = {}
+    for group in groups:
+        if group.source.selector is None and group.source.outlives_consumer and None in group.routes:
+            by_source.setdefault(group.source, []).append(group.routes[None])
+    return [routes for routes in by_source.values() if len(routes) > 1]

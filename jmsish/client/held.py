@@ -1,0 +1,67 @@
+"""Deliveries that stay unsettled, and outside any transaction, until their holder accepts them.
+
+A transacted session normally accepts a message when it is received, so every rollback raises its delivery count. A
+worker instead holds the message, and accepts it only once the broker has accepted its sends. It can then roll back the
+sends any number of times, or commit only some of its messages, at no cost to the others.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+
+from jmsish.client.consumer import ClientConsumer
+from jmsish.engine.delivery import Delivery
+
+
+class HeldDeliveries:
+    """Accepts and releases the deliveries of one consumer, whose session is transacted or in CLIENT mode."""
+
+    def __init__(self, consumer: ClientConsumer) -> None:
+        self._consumer = consumer
+        self.received: deque[Delivery] = deque()
+        """The consumer appends each delivery here when the application receives it."""
+        consumer.held = self.received
+
+    def holds(self, delivery: Delivery) -> bool:
+        """Return False if the delivery was settled, or went back to the broker because its link ended."""
+        consumer = self._consumer
+        return delivery.link is consumer.link and consumer.failure is None and not delivery.settled
+
+    def accept(self, deliveries: Sequence[Delivery]) -> bool:
+        """Hand deliveries to the session, for its next commit or acknowledgement.
+
+        Return False, and change nothing, if one is no longer held or the transaction cannot commit.
+        """
+        consumer = self._consumer
+        session, connection = consumer.session, consumer.session.connection
+        tracker, controller = session.deliveries, session.controller
+        # A link that ends takes all earlier deliveries with it, so the oldest one stands for the rest.
+        if not self.holds(deliveries[0]):
+            return False
+        if controller is None:
+            tracker.delivered.update((delivery.id, delivery) for delivery in deliveries)
+            return True
+        if controller.accepted is None or controller.loss is not None or controller.rollback_reason is not None:
+            return False
+        # A broker that reports a refused send only at the commit must leave us the messages if that fails. It does so
+        # for unsettled ones (Part 4, 4.4.4.2), and settles them itself if the commit succeeds.
+        settled = not (connection.is_direct and connection.profile.fails_commit_after_rejected_send)
+        for delivery in deliveries:
+            if not delivery.remote_settled:
+                session.engine_session.disposition(delivery, controller.accepted, settled)
+            tracker.record_received(consumer, delivery)
+        consumer.unsettled -= len(deliveries)
+        return True
+
+    def restore(self, deliveries: Sequence[Delivery]) -> None:
+        """Hold accepted deliveries again after a failed commit, unless the broker has taken them back."""
+        self._consumer.unsettled += sum(map(self.holds, deliveries))
+
+    def put_back(self, deliveries: Sequence[Delivery]) -> None:
+        """Treat deliveries as unread, so that closing the session releases them without counting a failure."""
+        for delivery in reversed(deliveries):
+            if self.holds(delivery):
+                self._consumer.unsettled -= 1
+                self._consumer.delivered_count -= 1
+                self._consumer.buffer.appendleft(delivery)
