@@ -56,9 +56,9 @@ class MessageConsumer(BaseConsumer, Closeable):
             IllegalStateError: The consumer is already closed, or its session has a listener.
             JMSError: The connection failed.
         """
-        seconds = to_timeout(timeout)
-        if seconds == 0:
+        if timeout == 0:
             return await self.receive_no_wait()
+        seconds = to_timeout(timeout)
         exclusive = self._session._exclusive
         if exclusive.is_polling:
             await exclusive.wait_for_poll()

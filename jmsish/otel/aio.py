@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from typing import Any
 
-from jmsish._api.arguments import Duration, to_timeout
+from jmsish._api.arguments import Duration
 from jmsish.aio.consumer import Listener, MessageConsumer
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Acknowledger, Session
@@ -45,7 +45,7 @@ class TracedConsumer(BaseTracedConsumer, MessageConsumer):
     """Records a span for each receive and listener call."""
 
     async def receive(self, timeout: Duration | None = None) -> Message | Any:
-        if to_timeout(timeout) == 0:
+        if timeout == 0:
             return await self.receive_no_wait()
         with self._receive_span():
             return await super().receive(timeout)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from jmsish._api.arguments import Duration, to_timeout
+from jmsish._api.arguments import Duration
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import BaseTracedConsumer, BaseTracedProducer, settlement_span
@@ -45,7 +45,7 @@ class TracedConsumer(BaseTracedConsumer, MessageConsumer):
     """Records a span for each receive and listener call."""
 
     def receive(self, timeout: Duration | None = None) -> Message | Any:
-        if to_timeout(timeout) == 0:
+        if timeout == 0:
             return self.receive_no_wait()
         with self._receive_span():
             return super().receive(timeout)

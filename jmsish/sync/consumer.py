@@ -57,9 +57,9 @@ class MessageConsumer(BaseConsumer, Closeable):
             IllegalStateError: The consumer is already closed, or its session has a listener.
             JMSError: The connection failed.
         """
-        seconds = to_timeout(timeout)
-        if seconds == 0:
+        if timeout == 0:
             return self.receive_no_wait()
+        seconds = to_timeout(timeout)
         with self._session._exclusive:
             driver = self._session._driver
             with self._receiving:

@@ -225,7 +225,7 @@ async def test_close_gives_up_on_a_stuck_completion_callback(api):
 
 
 @pytest.mark.parametrize(
-    ("timeout", "error"), [("soon", TypeError), (False, TypeError), (-1, ValueError), (float("nan"), ValueError)]
+    ("timeout", "error"), [("soon", TypeError), (True, TypeError), (-1, ValueError), (float("nan"), ValueError)]
 )
 async def test_receive_validates_its_timeout_while_a_message_is_prefetched(api, timeout, error):
     session = await (await api.connect()).create_session()
