@@ -20,13 +20,12 @@ from statistics import median
 from urllib.parse import urlsplit
 
 import jmsish
+from jmsish.app.batching import MAX_AUTOMATIC_BATCH as BATCH
 from tests.bench import programs, report
 from tests.bench.clients import forwarders
 from tests.interop import brokers, fetch
 from tests.support.delay_proxy import delayed_port
 
-BATCH = 64
-"""The largest batch that `"auto"` commits."""
 CONCURRENCIES = {"celery": (4, 16, 32), "dramatiq": (4, 16, 64), "faststream": (16, 64, 256)}
 CONCURRENCY_UNITS = {"celery": "processes", "dramatiq": "threads", "faststream": "tasks"}
 NAMES = {"celery": "Celery", "dramatiq": "Dramatiq", "faststream": "FastStream", "pika": "pika"}

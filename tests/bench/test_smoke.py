@@ -42,6 +42,15 @@ def test_benchmark_reports_results(name, tmp_path, capsys, monkeypatch):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_forwarding_benchmark_measures_both_batch_sizes(capsys):
+    main("forwarding --at bundled --delays 1 --seconds 0.05 --repeat 1 --samples 2".split())
+    output = capsys.readouterr().out
+    assert '`Worker`, `batch_size="auto"`' in output
+    assert "`Worker`, `batch_size=1`" in output
+    assert "lone message" in output
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_load_benchmark_runs_all_phases():
     """It lowers its own priority, so it needs a separate process."""
     arguments = "-m tests.bench load --idle 5 --busy 5 --cycles 10 --seconds 0.05".split()
