@@ -48,7 +48,7 @@ def numbers(messages):
 @pytest.mark.parametrize("start", [0, 3])
 def test_numeric_start_and_offsets(server, queue, start):
     publish(server, queue, range(5))
-    with jmsish.connect(f"{server.url}?rabbitmq_stream_offset={start}") as connection:
+    with jmsish.connect(f"{server.url}?jms.rabbitmq_stream_offset={start}") as connection:
         messages = take(connection.create_session().create_consumer(queue), 5 - start)
     assert numbers(messages) == list(range(start, 5))
     assert [message.annotations["x-stream-offset"] for message in messages] == list(range(start, 5))
