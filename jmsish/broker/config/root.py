@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from jmsish._deprecation import warn_deprecated
 from jmsish._pickling import allow_added_fields
 from jmsish.broker.common.names import check_queue_name
 from jmsish.broker.config.authentication import AuthenticationConfig, read_authentication
@@ -94,6 +95,11 @@ class BrokerConfig:
     def limits(self) -> LimitsConfig:
         """The ``[limits]`` section."""
         return self.caps
+
+    def declare_exchanges(self, exchanges: Any) -> None:
+        """Deprecated. Create the configured exchanges and bindings in a broker's registry of exchanges."""
+        warn_deprecated("BrokerConfig.declare_exchanges", "a broker declares its configured exchanges when it starts")
+        exchanges.declare_configured(self)
 
     @classmethod
     def from_mapping(cls, config: Mapping[str, Any] | BrokerConfig | None) -> BrokerConfig:
