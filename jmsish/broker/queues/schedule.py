@@ -55,13 +55,16 @@ class DeliverySchedule:
     def note_expiry(self, due: float, position: Position) -> None:
         """Schedule the expiry of the message at a position."""
         self.expiring += 1
+        self.compact()
+        heappush(self._expiries, (due, *position))
+        self._set_timer(due)
+
+    def compact(self) -> None:
+        """Drop the deadlines of messages that have left the queue, once they make up half of the heap."""
         heap = self._expiries
         if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * self.expiring:
-            # Consumed messages leave stale deadlines. Compact once they make up half of the heap.
             heap[:] = [item for item in heap if self._find(*item) is not None]
             heapify(heap)
-        heappush(heap, (due, *position))
-        self._set_timer(due)
 
     def on_timer(self, now: float) -> None:
         """Start processing everything that is due."""
