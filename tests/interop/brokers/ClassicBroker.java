@@ -58,20 +58,28 @@ public class ClassicBroker {
         broker.waitUntilStopped();
     }
 
+    /**
+     * Classic limits memory, not depth, and counts about 1 KiB for a small message. The default cursor would page to
+     * disk instead of reaching the limit.
+     */
+    private static PolicyEntry limitedTo(long capacity) {
+        PolicyEntry policy = new PolicyEntry();
+        policy.setMemoryLimit(1024 * capacity);
+        policy.setPendingQueuePolicy(new VMPendingQueueMessageStoragePolicy());
+        return policy;
+    }
+
     private static void configure(BrokerService broker, long capacity) throws Exception {
         // Advisories suspend a connection's flow control. It can stay off, and a full queue then accepts every send.
         broker.setAdvisorySupport(false);
         broker.setSchedulerSupport(true);
         ((KahaDBPersistenceAdapter) broker.getPersistenceAdapter()).setJournalMaxFileLength(8 * 1024 * 1024);
 
-        // Classic limits memory, not depth, and counts about 1 KiB for a small message. The default cursor would
-        // page to disk instead of reaching the limit.
-        PolicyEntry limited = new PolicyEntry();
-        limited.setMemoryLimit(1024 * capacity);
-        limited.setPendingQueuePolicy(new VMPendingQueueMessageStoragePolicy());
+        PolicyEntry rejecting = limitedTo(capacity);
+        rejecting.setSendFailIfNoSpace(true);
         broker.setDestinationPolicy(new PolicyMap());
-        broker.getDestinationPolicy().put(new ActiveMQQueue("full.>"), limited);
-        broker.getSystemUsage().setSendFailIfNoSpace(true);
+        broker.getDestinationPolicy().put(new ActiveMQQueue("full.>"), rejecting);
+        broker.getDestinationPolicy().put(new ActiveMQQueue("blocked.>"), limitedTo(capacity));
 
         SimpleAuthenticationPlugin authentication = new SimpleAuthenticationPlugin(List.of());
         authentication.setAnonymousAccessAllowed(true);

@@ -8,7 +8,7 @@ Example:
 
 from tests.interop.brokers.artemis import Artemis, artemis_pair
 from tests.interop.brokers.base import CAPACITY, Server
-from tests.interop.brokers.broker_j import BrokerJ
+from tests.interop.brokers.broker_j import BrokerJ, DefaultBrokerJ
 from tests.interop.brokers.bundled import Bundled
 from tests.interop.brokers.classic import Classic, DefaultClassic
 from tests.interop.brokers.rabbitmq import RabbitMQ, RabbitMQ3, rabbitmq_cluster
@@ -18,4 +18,7 @@ __all__ = [
     "Server", "artemis_pair", "rabbitmq_cluster",
 ]  # fmt: skip
 
-SERVERS = {server.name: server for server in (Artemis, BrokerJ, Classic, DefaultClassic, RabbitMQ, RabbitMQ3, Bundled)}
+SERVERS = {
+    server.name: server
+    for server in (Artemis, BrokerJ, DefaultBrokerJ, Classic, DefaultClassic, RabbitMQ, RabbitMQ3, Bundled)
+}

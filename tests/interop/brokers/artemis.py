@@ -19,6 +19,14 @@ _ADDRESS_SETTINGS = f"""<address-settings>
   <max-size-messages>{CAPACITY}</max-size-messages>
   <address-full-policy>FAIL</address-full-policy>
 </address-setting>
+<address-setting match="blocked.#">
+  <max-size-messages>5</max-size-messages>
+  <max-size-bytes>6000</max-size-bytes>
+  <address-full-policy>BLOCK</address-full-policy>
+</address-setting>
+<address-setting match="delayed.#">
+  <redelivery-delay>500</redelivery-delay>
+</address-setting>
 <address-setting match="missing.#">
   <auto-create-queues>false</auto-create-queues>
   <auto-create-addresses>false</auto-create-addresses>

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import json
+import zipfile
+from base64 import b64encode
+from contextlib import closing
+from http.client import HTTPConnection
 
 from tests.interop import fetch
-from tests.interop.brokers.base import CAPACITY, Server
+from tests.interop.brokers.base import CAPACITY, START_TIMEOUT, Server, free_port
 
 
 def _create_on_demand(pattern: str, **attributes: object) -> dict[str, object]:
@@ -66,3 +70,30 @@ class BrokerJ(Server):
         command = [*fetch.JAVA, f"-DQPID_WORK={self.folder}", "-cp", f"{fetch.broker_j()}/lib/*"]
         command += ["org.apache.qpid.server.Main", "--config-property", f"qpid.work_dir={self.folder}"]
         return [*command, "--store-type", "JSON", "--initial-config-path", str(self.folder / "config.json")]
+
+
+class DefaultBrokerJ(BrokerJ):
+    """Broker-J with the configuration that it ships with, but on loopback. Log in as guest/guest."""
+
+    name = "broker-j-defaults"
+    title = f"Broker-J {fetch.BROKER_J}, default settings"
+
+    @property
+    def url(self) -> str:
+        return f"amqp://guest:guest@127.0.0.1:{self.port}"
+
+    def configure(self) -> None:
+        with zipfile.ZipFile(fetch.broker_j() / f"lib/qpid-broker-core-{fetch.BROKER_J}.jar") as jar:
+            config = json.loads(jar.read("initial-config.json").decode().partition("*/")[2])
+        self._http_port = free_port()
+        for port, number in zip(config["ports"], (self.port, self._http_port), strict=True):
+            port.update(port=number, bindingAddress="127.0.0.1")
+        config["plugins"][0]["httpBasicAuthenticationEnabled"] = True  # For `declare_queue`.
+        (self.folder / "config.json").write_text(json.dumps(config))
+
+    def declare_queue(self, name: str, *, limited: bool = False, **attributes: object) -> None:
+        headers = {"Authorization": f"Basic {b64encode(b'guest:guest').decode()}", "Content-Type": "application/json"}
+        with closing(HTTPConnection("127.0.0.1", self._http_port, timeout=START_TIMEOUT)) as connection:
+            connection.request("PUT", f"/api/latest/queue/default/default/{name}", json.dumps(attributes), headers)
+            response = connection.getresponse()
+            assert response.status == 201, response.read()

@@ -152,7 +152,11 @@ class RabbitMQ(_Node):
         return json.loads(content) if content else None
 
     def join_cluster(self) -> None:
-        command = [fetch.rabbitmq() / "lib/rabbitmq/sbin/rabbitmqctl", "join_cluster", self._seed.node_name]
+        self.control("join_cluster", self._seed.node_name)
+
+    def control(self, *arguments: str) -> None:
+        """Run rabbitmqctl against this node."""
+        command = [fetch.rabbitmq() / "lib/rabbitmq/sbin/rabbitmqctl", *arguments]
         subprocess.run(command, env={**os.environ, **self.environment()}, check=True, timeout=START_TIMEOUT)
 
 
