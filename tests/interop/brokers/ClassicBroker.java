@@ -15,7 +15,8 @@ import org.apache.activemq.store.kahadb.KahaDBPersistenceAdapter;
 
 /**
  * Runs ActiveMQ Classic. Arguments: AMQP port, OpenWire port, data folder, and the capacity of the "full." queues in
- * messages. Without a capacity, the broker keeps its default settings.
+ * messages. Without a capacity, the broker keeps its default settings, and so blocks the senders of a full
+ * "blocked." queue.
  */
 public class ClassicBroker {
     /** Allows everything except sending to "forbidden." queues and creating "missing." queues. */
@@ -46,6 +47,8 @@ public class ClassicBroker {
         broker.setUseJmx(false);
         broker.setDataDirectoryFile(new File(arguments[2]));
         String amqp = "amqp://127.0.0.1:" + arguments[0];
+        broker.setDestinationPolicy(new PolicyMap());
+        broker.getDestinationPolicy().put(new ActiveMQQueue("blocked.>"), limitedTo(10));
         if (arguments.length > 3) {
             configure(broker, Long.parseLong(arguments[3]));
             amqp += "?transport.transformer=jms&transport.tcpNoDelay=true";
@@ -75,11 +78,8 @@ public class ClassicBroker {
         broker.setSchedulerSupport(true);
         ((KahaDBPersistenceAdapter) broker.getPersistenceAdapter()).setJournalMaxFileLength(8 * 1024 * 1024);
 
-        PolicyEntry rejecting = limitedTo(capacity);
-        rejecting.setSendFailIfNoSpace(true);
-        broker.setDestinationPolicy(new PolicyMap());
-        broker.getDestinationPolicy().put(new ActiveMQQueue("full.>"), rejecting);
-        broker.getDestinationPolicy().put(new ActiveMQQueue("blocked.>"), limitedTo(capacity));
+        broker.getDestinationPolicy().put(new ActiveMQQueue("full.>"), limitedTo(capacity));
+        broker.getSystemUsage().setSendFailIfNoSpace(true);
 
         SimpleAuthenticationPlugin authentication = new SimpleAuthenticationPlugin(List.of());
         authentication.setAnonymousAccessAllowed(true);

@@ -30,7 +30,7 @@ class Classic(Server):
 
 
 class DefaultClassic(Classic):
-    """ActiveMQ Classic with its default settings. It has only `plain` queues."""
+    """ActiveMQ Classic with its default settings. It has only `plain` and `blocked` queues."""
 
     name = "classic-defaults"
     title = f"ActiveMQ Classic {fetch.CLASSIC}, default settings"
