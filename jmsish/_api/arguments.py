@@ -13,7 +13,7 @@ from jmsish.destination import Destination, Topic, parse_destination
 from jmsish.errors import InvalidDestinationError
 from jmsish.message import Message, body_to_message, json_message
 from jmsish.message.ids import id_from_text, message_id_text
-from jmsish.modes import AcknowledgeMode
+from jmsish.modes import AcknowledgeMode, DeliveryMode
 from jmsish.selector import Selector
 from jmsish.types import ULong
 
@@ -84,6 +84,8 @@ def to_positive_seconds(duration: Duration, name: str) -> float:
 
 
 def to_timeout(timeout: Duration | None) -> float | None:
+    if (type(timeout) is float or type(timeout) is int) and 0 <= timeout <= _MAX_SECONDS:  # runs for every receive
+        return timeout
     return None if timeout is None else to_seconds(timeout, "timeout")
 
 
@@ -97,6 +99,12 @@ def check_integer(value: int, name: str, minimum: int, maximum: int = 2**31 - 1)
 
 def check_priority(priority: int) -> int:
     return check_integer(priority, "priority", 0, 9)
+
+
+def to_delivery_mode(mode: DeliveryMode) -> DeliveryMode:
+    if mode is True:  # type: ignore[comparison-overlap]  # it equals NON_PERSISTENT, the opposite of what is meant
+        raise TypeError("delivery_mode must be DeliveryMode.PERSISTENT or DeliveryMode.NON_PERSISTENT, not True")
+    return DeliveryMode(mode)
 
 
 def to_message_id(value: MessageID) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from concurrent.futures import Future
 from typing import Any
 
+from jmsish._allocator import LARGE_MESSAGE, expect_messages_of
 from jmsish._api.arguments import (
     AbsoluteExpiry,
     Body,
@@ -14,17 +15,19 @@ from jmsish._api.arguments import (
     MessageID,
     check_priority,
     compose_message,
+    to_delivery_mode,
     to_destination,
     to_message_id,
     to_milliseconds,
     to_seconds,
 )
 from jmsish._api.base import StrictAttributes
+from jmsish._api.deadline import Deadline
 from jmsish._api.listeners import CompletionListener
 from jmsish._api.streams import EMPTY_BODY, stream_message
 from jmsish._freeze_context import ACTIVE as FROZEN
 from jmsish._freeze_context import check_send
-from jmsish.client.operations import StepFuture
+from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.codec.message import MessageTemplate, encode_for_send
@@ -85,7 +88,7 @@ class ProducerSettings(StrictAttributes):
     @delivery_mode.setter
     def delivery_mode(self, mode: DeliveryMode) -> None:
         self._check_settable()
-        self._delivery_mode = DeliveryMode(mode)
+        self._delivery_mode = to_delivery_mode(mode)
 
     @property
     def priority(self) -> int:
@@ -126,6 +129,7 @@ class BaseProducer(ProducerSettings):
     def __init__(self, core: ClientProducer) -> None:
         super().__init__()
         self._core = core
+        self._send_timeout = core.session.connection.options.send_timeout
         self._id_prefix = f"ID:{uuid.uuid4()}:"
         self._template_key: tuple[Any, ...] = ()
         self._template: MessageTemplate | None = None
@@ -162,6 +166,10 @@ class BaseProducer(ProducerSettings):
                 f"this producer sends only to {fixed}: use an anonymous one, from create_producer()"
             )
         return self._core.session.connection.temporary.current(to_destination(destination))
+
+    def _producer_for(self, destination: Destination) -> Procedure[ClientProducer]:
+        """Return the delegate for a destination. The time to attach it counts towards ``send_timeout``."""
+        return Deadline(self._core.session.connection, self._send_timeout).bound(self._core.producer_for(destination))
 
     def _compose(
         self,
@@ -200,6 +208,8 @@ class BaseProducer(ProducerSettings):
             encoded: tuple[Message | None, bytes, DeliveryMode] = self._encode_message(body, destination, *overrides)
         else:
             encoded = None, self._encode_body(body, destination), self._delivery_mode
+        if len(encoded[1]) > LARGE_MESSAGE:
+            expect_messages_of(len(encoded[1]))
         if FROZEN:
             check_send(self._core.session.connection, destination, encoded[1])
         return encoded
@@ -245,6 +255,7 @@ class BaseProducer(ProducerSettings):
                 id_prefix=None if self._disable_message_id else self._id_prefix,
                 stamped=not self._disable_message_timestamp,
                 jmsx_user_id=connection.user_id,
+                annotated=connection.options.jms_annotations,
             )
         core = self._core
         number = core.sequence_number = core.sequence_number + 1
@@ -266,10 +277,10 @@ class BaseProducer(ProducerSettings):
         """Set the headers that JMS assigns on send, and return the message, its encoding and its delivery mode."""
         validate_names = self._core.session.connection.options.validate_property_names
         message = body if isinstance(body, Message) else body_to_message(body, validate_names)
-        if properties is not None:
+        if properties:
             message.validate_property_names &= validate_names
             set_properties(message, properties)
-        mode = self._delivery_mode if delivery_mode is None else DeliveryMode(delivery_mode)
+        mode = self._delivery_mode if delivery_mode is None else to_delivery_mode(delivery_mode)
         delay = self._delivery_delay if delivery_delay is None else to_seconds(delivery_delay, "delivery_delay")
         if delay:
             self._core.check_delay(destination)
@@ -302,6 +313,7 @@ class BaseProducer(ProducerSettings):
             delivery_time=now + to_milliseconds(delay) if delay else 0,
             prefixes=connection.prefixes,
             jmsx_user_id=connection.user_id,
+            annotated=connection.options.jms_annotations,
             delay_annotation=connection.profile.delay_annotation,
         )
         if message is not body and body.__class__ is not str and is_message(body):

@@ -13,7 +13,8 @@ from jmsish.client.errors import copy_error, error_from_peer, message_too_large,
 from jmsish.client.operations import Interrupted, Procedure, StepFuture, close_quietly, complete, fail
 from jmsish.client.reattach import ReattachPolicy, redirect_hint
 from jmsish.client.send_tracker import Completion, SendContext
-from jmsish.client.vendors import rabbitmq, vendor_of
+from jmsish.client.vendors import vendor_of
+from jmsish.codec.message.data_body import with_data_body
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source
 from jmsish.destination import Destination, wire_name
@@ -143,7 +144,7 @@ class ClientProducer:
         if link is None or self.closed:
             return False
         if self._converts_bodies:
-            payload = rabbitmq.convert_body(payload)
+            payload = with_data_body(payload)
         # Checked first, so that an oversized message fails without waiting for credit.
         limit = link.remote_max_message_size
         if limit and len(payload) > limit:
@@ -171,14 +172,15 @@ class ClientProducer:
             context.enqueue(self.completions)
         return True
 
-    def send(self, payload: bytes, context: SendContext) -> Procedure[None]:
-        """Wait for a transaction and for credit, then send.
+    def send(self, payload: bytes, context: SendContext, deadline: float | None = None) -> Procedure[None]:
+        """Wait for a transaction and for credit, then send. `deadline` defaults to `send_timeout` from now.
 
         Raises:
             OperationTimeoutError: No credit arrived within `send_timeout`.
             SendRejectedError: The message exceeds the broker's size limit.
         """
-        deadline = self.session.connection.send_deadline()
+        if deadline is None:
+            deadline = self.session.connection.send_deadline()
         while (yield from self.wait_for_transaction(context, deadline)):
             if self.post(payload, context):
                 return

@@ -57,6 +57,9 @@ same name if the field is unset, because non-JMS clients send them that way. JMS
 verify only the user-id field.
 """
 
+REMOTE_ERROR = "jmsish_remote_error"
+"""The property that marks a reply as a failure. It holds the name of the error's type, and the body its text."""
+
 OCTET_STREAM = "application/octet-stream"
 JAVA_OBJECT = "application/x-java-serialized-object"
 PICKLED = "application/x-python-serialize"

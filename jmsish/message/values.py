@@ -147,7 +147,13 @@ def _copy(value: Any, depth: int) -> Any:
     if isinstance(value, Mapping):
         if any(isinstance(key, tuple) for key in value):
             raise MessageFormatError("a map key cannot be a tuple")
-        return {_copy(key, depth + 1): _copy(item, depth + 1) for key, item in value.items()}
+        try:
+            copied = {_copy(key, depth + 1): _copy(item, depth + 1) for key, item in value.items()}
+        except TypeError:
+            raise MessageFormatError("a map key cannot contain a tuple") from None
+        if len(copied) < len(value):
+            raise MessageFormatError("two keys of a map have the same AMQP value, such as times within a millisecond")
+        return copied
     if isinstance(value, (list, tuple)):
         return [_copy(item, depth + 1) for item in value]
     if isinstance(value, datetime):

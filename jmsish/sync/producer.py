@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from jmsish._api.arguments import Body, Duration, MessageID
+from jmsish._api.deadline import Deadline
 from jmsish._api.listeners import CompletionListener, check_not_in_completion
 from jmsish._api.producer import BaseProducer, Overrides
 from jmsish._api.streams import FrameSplitter, message_size, read_chunks, stream_size
@@ -30,7 +31,6 @@ class MessageProducer(BaseProducer, Closeable):
     def __init__(self, session: Session, core: ClientProducer) -> None:
         super().__init__(core)
         self._session = session
-        self._has_send_timeout = core.session.connection.options.send_timeout is not None
 
     def send(
         self,
@@ -77,8 +77,8 @@ class MessageProducer(BaseProducer, Closeable):
         Raises:
             MessageFormatError: The body or a property has an unsupported type.
             SendRejectedError: The broker refused the message, or it exceeds ``max_message_size``.
-            OperationTimeoutError: ``send_timeout`` expired. If ``outcome_unknown`` is set, the broker may have the
-                message.
+            OperationTimeoutError: ``send_timeout`` expired. It limits the whole call, or each part of a stream. If
+                ``outcome_unknown`` is set, the broker may have the message.
             ConnectionLostError: The connection failed. It also has ``outcome_unknown``.
             IllegalStateError: The producer is closed, or ``destination`` is missing or not allowed.
         """
@@ -92,8 +92,9 @@ class MessageProducer(BaseProducer, Closeable):
             if json is not ... or correlation_id is not None or reply_to is not None or type is not None:
                 message_or_body = self._compose(message_or_body, json, stream, correlation_id, reply_to, type)
             overrides = (delivery_mode, priority, time_to_live, delivery_delay, properties, message_id)
+            deadline = None if self._send_timeout is None else driver.time() + self._send_timeout
             if not core.has_own_link:
-                core = driver.run(core.producer_for(target))
+                core = driver.run(self._producer_for(target))
             if stream is not None:
                 return self._send_stream(core, stream, message_or_body, target, overrides, on_completion)
             message, payload, mode = self._encode(message_or_body, target, overrides, on_completion is not None)
@@ -102,24 +103,24 @@ class MessageProducer(BaseProducer, Closeable):
                 context = self._outcome_receiver(message, mode, on_completion)
             posted = driver.step(core.post, payload, context)
             if not posted:
-                driver.run(core.send(payload, context))
+                driver.run(core.send(payload, context, deadline))
             if isinstance(context, Future):
                 if self._pending_outcomes is None:
-                    return self._await_outcome(context)
+                    return self._await_outcome(context, deadline)
                 if posted:
                     with suppress(JMSError):  # the outcome reports a failed write
-                        self._flush_with_deadline(has_callback=True)
+                        self._flush_with_deadline(deadline, has_callback=True)
                 self._pending_outcomes.append(context)
-            elif posted and not self._has_send_timeout:
+            elif posted and deadline is None:
                 session._schedule_flush()
             elif posted:
-                self._flush_with_deadline(on_completion is not None)
+                self._flush_with_deadline(deadline, on_completion is not None)
 
-    def _await_outcome(self, outcome: Future[Any]) -> None:
+    def _await_outcome(self, outcome: Future[Any], deadline: float | None) -> None:
         """Wait for the broker's response, and raise unless it accepted the message."""
         driver, connection = self._session._driver, self._core.session.connection
         try:
-            rejection = error_for_outcome(driver.wait(outcome, connection.send_deadline()))
+            rejection = error_for_outcome(driver.wait(outcome, deadline))
         except BaseException as error:
             driver.call(connection.abandon_send, outcome)
             if isinstance(error, OperationTimeoutError):
@@ -128,10 +129,9 @@ class MessageProducer(BaseProducer, Closeable):
         if rejection is not None:
             raise rejection
 
-    def _flush_with_deadline(self, has_callback: bool) -> None:
-        """Write the output now or in a later batch. A write blocks for at most ``send_timeout``."""
+    def _flush_with_deadline(self, deadline: float | None, has_callback: bool) -> None:
+        """Write the output now or in a later batch. A write blocks until ``deadline`` at most."""
         driver = self._session._driver
-        deadline = self._core.session.connection.send_deadline()
         write = driver.flush_soon if self._session._core.controller is None else driver.linger
         try:
             write(deadline)
@@ -170,7 +170,7 @@ class MessageProducer(BaseProducer, Closeable):
                 driver.flush(driver.time())
             raise
         if isinstance(context, Future):
-            self._await_outcome(context)
+            self._await_outcome(context, self._core.session.connection.send_deadline())
 
     def _write_part(self, transfer: StreamedSend, part: bytes, last: bool) -> None:
         """Write one part. Waiting for the session window and the socket limits how fast the stream is read."""
@@ -188,5 +188,6 @@ class MessageProducer(BaseProducer, Closeable):
         """
         driver = self._session._driver
         check_not_in_completion(driver.callbacks.calling, "close a producer", self._session._core)
-        driver.run(self._core.close())
-        driver.finish_callbacks(self._session._core.connection.options.close_timeout)
+        deadline = Deadline.for_close(self._session._core.connection)
+        driver.run(deadline.bound(self._core.close()))
+        driver.finish_callbacks(deadline.remaining())

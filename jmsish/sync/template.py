@@ -13,8 +13,9 @@ from jmsish._api.arguments import Body, Duration, check_integer, to_destination,
 from jmsish.app.context import DeliveryOptions, SendOptions, check_send_options, snapshot_message
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.destination import Destination
-from jmsish.errors import IllegalStateError, OperationTimeoutError
+from jmsish.errors import IllegalStateError, OperationTimeoutError, RemoteError
 from jmsish.message import Message
+from jmsish.message.fields import REMOTE_ERROR
 from jmsish.sync.concurrency import Scope, current_scope, has_ended
 from jmsish.sync.pool import CachingSession, SessionPool, SharedConnection
 from jmsish.sync.replies import ReplyQueue
@@ -112,6 +113,7 @@ class JMSTemplate:
         Raises:
             OperationTimeoutError: No reply arrived in time. The request may still be processed.
             ConnectionLostError: The connection failed before the reply arrived.
+            RemoteError: The handler failed, and its listener has ``reply_errors=True``.
             JMSError: The request could not be sent; see ``send``.
         """
         check_send_options(options, DeliveryOptions.__optional_keys__)
@@ -126,11 +128,17 @@ class JMSTemplate:
                 f"no reply from {destination} within {seconds:g} s; the request may still be processed",
                 outcome_unknown=True,
             )
+        if isinstance(error_type := reply.properties.get(REMOTE_ERROR), str):
+            raise RemoteError(reply.body if isinstance(reply.body, str) else "", type=error_type)
         return reply
 
     @contextmanager
-    def transaction(self) -> Iterator[TemplateTransaction]:
+    def transaction(self, *, pipeline: bool = False) -> Iterator[TemplateTransaction]:
         """Return a context manager that commits its sends when the block ends, or rolls back if the block raises.
+
+        Args:
+            pipeline: Whether sends return without waiting for the broker, which saves a round trip for each. A
+                message that the broker refuses then fails the commit, instead of its ``send``.
 
         Yields:
             The transaction. Only its own ``send`` is transacted, not the template's.
@@ -142,7 +150,7 @@ class JMSTemplate:
         """
         pool = self._resources().transacted_sessions
         pooled = pool.acquire()
-        transaction = TemplateTransaction(pooled)
+        transaction = TemplateTransaction(pooled, pipeline)
         try:
             pooled.trim()
             with pooled.session.transaction():
@@ -191,8 +199,9 @@ class JMSTemplate:
 class TemplateTransaction:
     """The sends of one ``JMSTemplate.transaction`` block. Use it from one thread or task at a time."""
 
-    def __init__(self, pooled: CachingSession) -> None:
+    def __init__(self, pooled: CachingSession, pipeline: bool = False) -> None:
         self._pooled = pooled
+        self._pipeline = pipeline
         self._ended = False
 
     def send(
@@ -214,4 +223,11 @@ class TemplateTransaction:
             raise IllegalStateError("the transaction has ended: send inside its block")
         check_send_options(options)
         producer = self._pooled.producer(to_destination(destination))
-        producer.send(body, json=json, **options)
+        core = producer._core
+        blocking_modes = core.blocking_modes
+        try:
+            if self._pipeline:  # the commit waits for every outcome
+                core.blocking_modes = ()
+            producer.send(body, json=json, **options)
+        finally:
+            core.blocking_modes = blocking_modes

@@ -80,7 +80,7 @@ def head_for_delivery(payload: bytes, count: int, expires: float, now: float) ->
     header, rest = split_header(payload)
     if header is not None and header.ttl is not None and expires:
         remaining = max(0, round((expires - now) * 1000))
-        header = header._replace(ttl=min(remaining, 0xFFFFFFFF))
+        header = header._replace(ttl=remaining if remaining <= 0xFFFFFFFF else None)  # else the expiry time applies
     elif not count:
         return b"", 0
     return with_header(payload[:rest], header, rest, count), rest

@@ -25,6 +25,9 @@ _MAX_CHECKED_SECTIONS: Final = 1024
 _MAX_CACHED_PREFIXES: Final = 1024
 _MAX_CACHED_PREFIX_BYTES: Final = 256
 
+MAX_TTL: Final = 0xFFFFFFFF
+"""The longest time to live that the header can hold, in milliseconds: 49.7 days."""
+
 LAST_SEQUENCE: Final = 0xFFFFFFFF
 """A group sequence of -1 closes the group. JMSXGroupSeq is signed, but the AMQP field is a uint."""
 
@@ -104,6 +107,8 @@ def _read_in_full(payload: bytes, bare: int, fields: ExpiryAndGroup, now: float)
     # Expiry is "computed based on the time of arrival" (AMQP 3.2.1). Without a ttl, fall back to the sender's absolute
     # time, although its clock may differ from ours.
     expires = now + ttl / 1000 if ttl else expiry / 1000 if isinstance(expiry, int) else 0.0
+    if ttl == MAX_TTL and isinstance(expiry, int):  # some senders cap a longer time to live
+        expires = max(expires, expiry / 1000)
     history = History(count, expires) if expires or count else None
     return Arrival(payload, priority, history, due, group)
 

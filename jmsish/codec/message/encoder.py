@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from jmsish.codec.decoder import decode
 from jmsish.codec.encoder import (
     NULL,
     encode,
@@ -35,13 +36,16 @@ from jmsish.codec.message.send_template import (
     pack_time,
 )
 from jmsish.destination import Destination, Prefixes, wire_name
-from jmsish.message import BytesMessage, Message, TextMessage, body_to_message
+from jmsish.errors import MessageFormatError
+from jmsish.message import BytesMessage, Message, ObjectMessage, TextMessage, body_to_message
 from jmsish.message.fields import AMQP_SEQUENCE, AMQP_VALUE, DATA, DELIVERY_TIME, JMS_ANNOTATIONS, OCTET_STREAM
 from jmsish.message.ids import TYPED_ID_PREFIX, id_from_text
 from jmsish.modes import DeliveryMode
-from jmsish.types import Long, Symbol, UInt
+from jmsish.types import Array, Described, Long, Symbol, UInt
 
 _TEXT_MESSAGE = TextMessage.type_code
+_OBJECT_MESSAGE = ObjectMessage.type_code
+_COMPOUND_TYPES = frozenset({dict, list, Array, Described})
 _NO_PREFIXES = ("", "")
 _MODES = {int(mode): mode for mode in DeliveryMode}
 
@@ -63,17 +67,19 @@ def encode_for_send(
     delivery_time: int = 0,
     prefixes: Prefixes = _NO_PREFIXES,
     jmsx_user_id: str | None = None,
+    annotated: bool = True,
     delay_annotation: str | None = None,
 ) -> bytes:
     """Encode a message and set the headers that JMS assigns on send.
 
     Times are milliseconds since the epoch and ``ttl`` is in milliseconds; 0 means unset. ``expiration`` defaults to
     ``now + ttl``. ``timestamp`` is 0 and ``message_id`` None if the producer disables them. ``delay_annotation`` names
-    the annotation that this broker expects instead of ``x-opt-delivery-time``. An unmodified received body is forwarded
-    without re-encoding.
+    the annotation that this broker expects instead of ``x-opt-delivery-time``. ``annotated`` selects whether the other
+    JMS annotations are sent. An unmodified received body is forwarded without re-encoding.
 
     Raises:
         ValueError: A value cannot be encoded. The message is left unchanged.
+        MessageFormatError: A receiver could not decode the body or a property.
     """
     if expiration is None:
         expiration = now + ttl if ttl else 0
@@ -85,25 +91,25 @@ def encode_for_send(
         # connection alive.
         key = (
             message.type_code, id_size, not timestamp, destination.name, destination.kind_byte, prefixes, delivery_mode,
-            priority, ttl, jmsx_user_id, content_type, reply_to and (reply_to.name, reply_to.kind_byte),
+            priority, ttl, jmsx_user_id, content_type, reply_to and (reply_to.name, reply_to.kind_byte), annotated,
         )  # fmt: skip
         template = _TEMPLATES.get(key)
         if template is None:
             if len(_TEMPLATES) >= _TEMPLATES_LIMIT:
                 _TEMPLATES.clear()
             settings = SendSettings(
-                destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id, content_type, reply_to
+                destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id, content_type, reply_to, annotated
             )
             template = _TEMPLATES[key] = SendTemplate(message.type_code, settings, id_size, bool(timestamp))
         head = template.fill(id_bytes, timestamp, expiration)
         if message._properties:
             head += _application_property_section(message._properties)
-        payload = head + encode_body(*message._outgoing_body())
+        payload = head + _encode_message_body(message)
     else:
         payload = b"".join(
             (
                 encode_send_header(delivery_mode, priority, ttl if message._ttl is None else message._ttl),
-                _encode_annotations(message, destination, delivery_time, delay_annotation),
+                _encode_annotations(message, destination, annotated, delivery_time, delay_annotation),
                 _encode_properties(message, message_id, timestamp, expiration, destination, prefixes, jmsx_user_id),
                 _encode_application_properties(message), _encode_message_body(message),
             )
@@ -130,21 +136,40 @@ def encode_body(section: int, value: Any) -> bytes:
     return b""
 
 
+def _text_section_head(size: int) -> bytes:
+    """Return what precedes ``size`` bytes of text in an amqp-value section."""
+    return b"\x00Sw\xa1%c" % size if size < 256 else b"\x00Sw\xb1" + size.to_bytes(4, "big")
+
+
 def _encode_message_body(message: Message) -> bytes:
     source = message._source
     if source is not None and message._locked_body:
         return source.encoded_body()
+    if message.type_code == _OBJECT_MESSAGE:
+        section, value = message._outgoing_body()
+        return b"\x00Sw" + _encode_readable(value, "the body") if section == AMQP_VALUE else encode_body(section, value)
     return encode_body(*message._outgoing_body())
 
 
+def _encode_readable(value: Any, label: str) -> bytes:
+    """Encode any AMQP value, unless the decoder would refuse it and so leave the message unreadable on its queue."""
+    try:
+        encoded = encode(value)
+        if type(value) in _COMPOUND_TYPES and decode(encoded)[1] != len(encoded):
+            raise ValueError("an array element has the wrong size")
+    except ValueError as error:
+        raise MessageFormatError(f"{label} cannot be sent, because a receiver could not read it: {error}") from error
+    return encoded
+
+
 def _encode_annotations(
-    message: Message, destination: Destination, delivery_time: int, delay_annotation: str | None
+    message: Message, destination: Destination, annotated: bool, delivery_time: int, delay_annotation: str | None
 ) -> bytes:
     """Encode the JMS annotations, plus any others that a forwarded message arrived with."""
     reply_to_type = None if message._reply_to is None else message._reply_to.kind_byte
     if not delivery_time and (message._source is None or message._source.prefix.annotations.keys() <= JMS_ANNOTATIONS):
-        return annotations_section(message.type_code, destination.kind_byte, reply_to_type)
-    parts = jms_annotations(message.type_code, destination.kind_byte, reply_to_type)
+        return annotations_section(message.type_code, destination.kind_byte, reply_to_type) if annotated else b""
+    parts = jms_annotations(message.type_code, destination.kind_byte, reply_to_type) if annotated else []
     if delivery_time:
         if delay_annotation is None:
             parts += (encode_symbol(DELIVERY_TIME), encode(Long(delivery_time)))
@@ -202,7 +227,8 @@ def _application_property_section(properties: Mapping[str, Any]) -> bytes:
         return b""
     parts: list[bytes] = []
     for name, value in properties.items():
-        parts += (encode_string(name), encode(value))
+        is_compound = type(value) in _COMPOUND_TYPES
+        parts += (encode_string(name), _encode_readable(value, f"property {name!r}") if is_compound else encode(value))
     return encode_described(APPLICATION_PROPERTIES, encode_map(parts))
 
 
@@ -259,8 +285,11 @@ class MessageTemplate:
         id_prefix: str | None,
         stamped: bool = True,
         jmsx_user_id: str | None = None,
+        annotated: bool = True,
     ) -> None:
-        self._settings = SendSettings(destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id)
+        self._settings = SendSettings(
+            destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id, annotated=annotated
+        )
         self._ttl = ttl
         self._stamped = stamped
         self._id_prefix = None if id_prefix is None else id_prefix.encode()
@@ -284,7 +313,7 @@ class MessageTemplate:
                 return self._text_format % (number, pack_time(now), size, data)
         elif self._stamped and not self._ttl:
             self._build_text_format(number)
-        return self._encode_head(_TEXT_MESSAGE, number, now) + b"\x00Sw" + encode_string(text)
+        return b"".join((self._encode_head(_TEXT_MESSAGE, number, now), _text_section_head(size), data))
 
     def _build_text_format(self, number: int) -> None:
         prefix, digits = self._id_prefix, len(str(number))

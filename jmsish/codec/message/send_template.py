@@ -30,10 +30,13 @@ pack_time = Struct(">q").pack
 
 @lru_cache(maxsize=256)
 def encode_send_header(delivery_mode: int, priority: int, ttl: int) -> bytes:
-    """Encode the header section. The TTL field is capped at 32 bits; the absolute expiry time has the full value."""
-    return encode_header(
-        Header(delivery_mode == DeliveryMode.PERSISTENT, priority, min(ttl, UInt.MAX) if ttl else None)
-    )
+    """Encode the header section.
+
+    A time to live beyond the field's 32 bits (49.7 days) is omitted, as by Qpid JMS, because brokers prefer the field
+    to the absolute expiry time.
+    """
+    is_durable = delivery_mode == DeliveryMode.PERSISTENT
+    return encode_header(Header(is_durable, priority, ttl if 0 < ttl <= UInt.MAX else None))
 
 
 def jms_annotations(type_code: int, destination_type: int, reply_to_type: int | None = None) -> list[bytes]:
@@ -72,6 +75,8 @@ class SendSettings(NamedTuple):
     user_id: str | None
     content_type: str | None = None
     reply_to: Destination | None = None
+    annotated: bool = True
+    """Whether the message has the annotations of the JMS mapping."""
 
 
 class SendTemplate:
@@ -94,9 +99,10 @@ class SendTemplate:
         size = sum(part.size for part in parts)
         list_head = encode_list([bytes(part.size) for part in parts])[:-size]
         reply_to_type = None if settings.reply_to is None else settings.reply_to.kind_byte
+        annotations = annotations_section(type_code, settings.destination.kind_byte, reply_to_type)
         head = (
             encode_send_header(settings.delivery_mode, settings.priority, settings.ttl)
-            + annotations_section(type_code, settings.destination.kind_byte, reply_to_type)
+            + (annotations if settings.annotated else b"")
             + encode_described(PROPERTIES, list_head)
         )
         self.format = escape_format(head) + b"".join([part.format for part in parts])

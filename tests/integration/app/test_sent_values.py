@@ -1,15 +1,17 @@
 """IDs, types, properties and expiry times arrive as they were sent."""
 
+from datetime import datetime
 from uuid import UUID
 
 import pytest
 
 import jmsish
 from jmsish._api.arguments import AbsoluteExpiry
-from jmsish.codec.message import AMQP_VALUE, ReceivedMessage, encode_message
+from jmsish.codec.message import AMQP_VALUE, DATA, Header, ReceivedMessage, encode_message
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.message import message_from
 from jmsish.message.fields import MESSAGE_ID
+from jmsish.testing import VirtualClock
 from jmsish.types import (
     Array,
     Char,
@@ -131,3 +133,152 @@ def test_a_time_to_live_below_a_millisecond_still_expires(session):
     message = jmsish.TextMessage("x")
     session.create_producer("q").send(message, time_to_live=0.0001)
     assert message.jms_expiration == message.jms_timestamp + 1
+
+
+DAY = 24 * 3600
+
+
+@pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
+def test_a_message_delayed_by_60_days_lives_for_its_90(tmp_path, restart):
+    clock = VirtualClock()
+    broker = jmsish.EmbeddedBroker(store=tmp_path, clock=clock)
+    try:
+        broker.start()
+        with jmsish.JMSTemplate(broker.url, clock=clock) as jms:
+            jms.send("q", "late", time_to_live=90 * DAY, delivery_delay=60 * DAY)
+        if restart:
+            broker.stop()
+            broker = jmsish.EmbeddedBroker(store=tmp_path, clock=clock)
+            broker.start()
+        clock.advance(89 * DAY)
+        assert [message.body for message in broker.queue("q").messages()] == ["late"]
+        clock.advance(2 * DAY)
+        assert broker.queue("q").depth == 0
+    finally:
+        broker.stop()
+
+
+def test_the_broker_honours_an_expiry_time_beyond_a_capped_ttl():
+    clock = VirtualClock()
+    expiry = Timestamp(int((clock() + 90 * DAY) * 1000))
+    payload = encode_message(header=Header(ttl=UInt.MAX), properties=[None] * 8 + [expiry], body=(AMQP_VALUE, "late"))
+    with jmsish.EmbeddedBroker(clock=clock) as broker, jmsish.connect(broker.url) as connection:
+        producer = connection.create_session().create_producer("q")
+        producer._encode = lambda *_: (None, payload, jmsish.DeliveryMode.PERSISTENT)
+        producer.send("replaced")
+        (waiting,) = broker.queue("q").messages()
+        assert waiting._source.header().ttl is None, "the next broker would expire it early"
+        clock.advance(89 * DAY)
+        assert broker.queue("q").depth == 1
+        clock.advance(2 * DAY)
+        assert broker.queue("q").depth == 0
+
+
+@pytest.mark.parametrize("seconds", [UInt.MAX / 1000, 50 * DAY, 1e15])
+def test_a_long_time_to_live_arrives_in_full(round_trip, seconds):
+    received = round_trip("x", time_to_live=seconds)
+    assert received.jms_expiration - received.jms_timestamp == round(seconds * 1000)
+
+
+UNREADABLE = {
+    "UUID keys": {UUID(int=number): 1 for number in range(300)},
+    "nested float keys": [{"a": {number / 2: 1 for number in range(300)}}],
+    "keys in an array": Array([{UUID(int=number): 1 for number in range(300)}], 0xC1),
+    "short decimal": Array([b"1"], 0x74),
+    "long char": Array(["ab"], 0x73),
+    "list in a key": {Array([(1,)], 0xC0): 1},
+    "tuple in a key": {Described(1, (1,)): 1},
+    "equal keys": {datetime(2030, 1, 1, microsecond=1): 1, datetime(2030, 1, 1, microsecond=2): 2},
+}
+
+
+@pytest.mark.parametrize("value", UNREADABLE.values(), ids=UNREADABLE)
+def test_a_value_that_cannot_be_received_is_not_sent(round_trip, value):
+    with pytest.raises(jmsish.MessageFormatError):
+        round_trip(jmsish.ObjectMessage(value))
+    with pytest.raises(jmsish.MessageFormatError):
+        round_trip("x", properties={"a": Described(1, value)})
+    assert round_trip("next").text == "next"
+
+
+def test_the_largest_readable_map_is_sent(round_trip):
+    value = {UUID(int=number): 1 for number in range(256)}
+    assert round_trip(jmsish.ObjectMessage(value)).object == value
+
+
+@pytest.mark.parametrize(
+    ("content", "body"),
+    [
+        ({"message_or_body": "text"}, "text"),
+        ({"message_or_body": b"bytes"}, b"bytes"),
+        ({"message_or_body": {"a": 1}}, {"a": 1}),
+        ({"json": [1]}, "[1]"),
+        ({"message_or_body": "text", "correlation_id": "c", "reply_to": "replies"}, "text"),
+        ({"stream": [b"a", b"b"]}, b"ab"),
+    ],
+    ids=str,
+)
+def test_jms_annotations_can_be_omitted(content, body):
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, jms_annotations=False) as connection:
+        connection.create_session().create_producer("q").send(**content)
+        (received,) = broker.queue("q").messages()
+    assert (received.annotations, received.body) == ({}, body)
+
+
+def test_a_delay_is_sent_without_the_other_jms_annotations():
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, jms_annotations=False) as connection:
+        session = connection.create_session()
+        session.create_producer("q").send("x", delivery_delay=0.001)
+        assert list(session.create_consumer("q").receive(timeout=10).annotations) == ["x-opt-delivery-time"]
+
+
+@pytest.mark.parametrize("annotated", [True, False])
+@pytest.mark.parametrize("profile", ["servicebus", "rabbitmq"])
+def test_text_is_sent_as_data_where_other_clients_need_it(profile, annotated):
+    with jmsish.EmbeddedBroker(profile=profile) as broker:
+        queue = broker.declare_queue("q")
+        with jmsish.JMSTemplate(broker.url, profile=profile, jms_annotations=annotated) as jms:
+            jms.send("q", "Zürich")
+            jms.send("q", None)
+        text, empty = queue.messages()
+    assert (text._source.body(), text.text) == ((DATA, "Zürich".encode()), "Zürich")
+    assert empty._source.body() == (DATA, b"")
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"priority": True},
+        {"priority": 10},
+        {"time_to_live": -1},
+        {"time_to_live": False},
+        {"delivery_delay": float("nan")},
+        {"delivery_mode": "x"},
+        {"delivery_mode": True},
+        {"on_completion": 5},
+        {"properties": [("a", 1)]},
+        {"correlation_id": 5},
+        {"type": 5},
+    ],
+    ids=str,
+)
+@pytest.mark.parametrize("body", [str, jmsish.TextMessage])
+def test_arguments_are_validated_after_a_send_has_filled_the_caches(round_trip, body, wrong):
+    round_trip(body("first"), priority=1)
+    round_trip(body("second"))
+    with pytest.raises((TypeError, ValueError)):
+        round_trip(body("refused"), **wrong)
+    assert round_trip("next").text == "next"
+
+
+def test_a_failed_producer_raises_a_new_exception_each_time():
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
+        producer = connection.create_session().create_producer("q")
+        broker.delete_queue("q")
+        errors = []
+        for _ in range(3):
+            with pytest.raises(jmsish.JMSError) as caught:
+                producer.send("x")
+            errors.append(caught.value)
+        assert errors[1] is not errors[2]
+        assert producer._core.failure.__traceback__ is None

@@ -167,7 +167,7 @@ def test_header_carries_mode_priority_and_ttl() -> None:
     other = encoded(Message(), delivery_mode=1, priority=9, ttl=500)
     assert ReceivedMessage(other).header() == Header(durable=False, priority=9, ttl=500)
     # The header's TTL is capped at 32 bits. The expiry time keeps the full value.
-    assert ReceivedMessage(encoded(Message(), ttl=2**40)).header().ttl == 2**32 - 1
+    assert ReceivedMessage(encoded(Message(), ttl=2**40)).header().ttl is None
     assert ReceivedMessage(encoded(Message(), ttl=2**40)).property(8) == NOW + 2**40
 
 
