@@ -7,13 +7,15 @@ before any message is changed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from sys import maxsize
 from typing import Any, Final
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.codec.conditions import INVALID_FIELD, RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.message import encode_header, split_header, with_annotations, with_header
+from jmsish.codec.message.sections import PROPERTIES, offset_after
 from jmsish.codec.states import AmqpError, DeliveryState, Modified, TransactionalState
 
 MAX_ADDED_BYTES: Final = 1 << 20
@@ -24,6 +26,7 @@ MAX_DEFAULT_ANNOTATION_BYTES: Final = 256
 """Limit on the annotations in a default outcome."""
 MAX_UNSETTLED_WITH_ANNOTATIONS: Final = 2000
 """Unsettled messages allowed on a link whose default outcome adds annotations."""
+_LARGE_MESSAGE: Final = 1 << 16
 
 
 def annotations_size(outcome: DeliveryState | None) -> int:
@@ -69,7 +72,7 @@ def for_delivery(payload: bytes, count: int, expires: float, now: float) -> byte
     the broker (AMQP 3.2.1).
     """
     head, rest = head_for_delivery(payload, count, expires, now)
-    return head + payload[rest:] if rest or head else payload
+    return b"".join((head, memoryview(payload)[rest:])) if rest or head else payload
 
 
 def head_for_delivery(payload: bytes, count: int, expires: float, now: float) -> tuple[bytes, int]:
@@ -96,6 +99,19 @@ def reset_header(payload: bytes) -> bytes:
 
 def annotated(payload: bytes, annotations: Mapping[Any, Any]) -> bytes:
     """Return the message with annotations added, replacing those of the same name (AMQP 3.4.5)."""
-    header, rest = split_header(payload)
-    encoded = with_annotations(payload, rest, {str(key): value for key, value in annotations.items()})
-    return encoded if header is None else encode_header(header) + encoded
+
+    def annotate(head: bytes) -> bytes:
+        header, rest = split_header(head)
+        encoded = with_annotations(head, rest, {str(key): value for key, value in annotations.items()})
+        return encoded if header is None else encode_header(header) + encoded
+
+    return rewrite_head(payload, annotate)
+
+
+def rewrite_head(payload: bytes, rewrite: Callable[[bytes], bytes]) -> bytes:
+    """Apply a function that changes only the sections up to the properties. A large body is copied just once."""
+    end = len(payload)
+    if end > _LARGE_MESSAGE:
+        with suppress(ValueError):
+            end = offset_after(payload, PROPERTIES)
+    return b"".join((rewrite(payload[:end]), memoryview(payload)[end:]))
