@@ -1,0 +1,38 @@
+"""Renders the Prometheus text format with prometheus-client, from a snapshot taken for each scrape."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from prometheus_client import REGISTRY, generate_latest
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+
+from jmsish.monitoring.worker_metrics import worker_metrics
+
+if TYPE_CHECKING:
+    from jmsish.app.health import WorkerHealth
+    from jmsish.embedded import EmbeddedBroker
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+
+def render(workers: Sequence[WorkerHealth], broker: EmbeddedBroker | None) -> bytes:
+    """Return the metrics of the process, the workers and the broker."""
+    parts = [generate_latest(REGISTRY)]
+    if workers:
+        parts.append(generate_latest(_Snapshot(worker_metrics(workers))))
+    if broker is not None:
+        from jmsish.monitoring.broker_metrics import broker_metrics
+
+        parts.append(generate_latest(_Snapshot(broker_metrics(broker))))
+    return b"".join(parts)
+
+
+class _Snapshot(Collector):
+    def __init__(self, metrics: Iterable[Metric]) -> None:
+        self._metrics = metrics
+
+    def collect(self) -> Iterable[Metric]:
+        return self._metrics
