@@ -341,7 +341,7 @@ class ClientConnection:
         outcome = state.outcome if isinstance(state, TransactionalState) else state
         if from_sender:
             for delivery in deliveries:
-                if not delivery.settled and is_taken_back(delivery):
+                if delivery.state is None and is_taken_back(delivery):  # Otherwise it responds to our outcome.
                     delivery.link.context.on_taken_back(delivery)
             return
         if outcome is None and not settled:

@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
-from tests.interop.support import RABBITMQ, TIMEOUT, fill, on_brokers
+from tests.interop.support import RABBITMQ, TIMEOUT, fill, on_brokers, wait_until
 from tests.support.relay import Relay
 
 streams = on_brokers("rabbitmq:stream")
@@ -74,3 +74,37 @@ def test_failover_resumes_where_the_consumer_stopped(server, network, queue, sta
         publish(server, queue, range(20, 30))
         assert numbers(take(consumer, 30 - resumed)) == list(range(resumed, 30))
         assert consumer.receive_no_wait() is None
+
+
+@streams
+@pytest.mark.parametrize("start", ["next", "first"])
+@pytest.mark.parametrize("url", ["{}", "failover:({})"])
+def test_worker_handles_each_message_once_across_an_outage(server, network, queue, start, url):
+    worker, handled = jmsish.Worker(url.format(network.url), rabbitmq_stream_offset=start), []
+
+    @worker.listener(queue)
+    def handle(body: str):
+        handled.append(int(body))
+
+    with worker:
+        publish(server, queue, range(10))
+        wait_until(lambda: worker.health.processed == 10, "the first messages")
+        with network.outage():
+            publish(server, queue, range(10, 20))
+        publish(server, queue, range(20, 30))
+        wait_until(lambda: 29 in handled, "the last message")
+    assert handled == list(range(30))
+
+
+@streams
+def test_worker_refuses_concurrency_on_a_stream(server, queue):
+    publish(server, queue, range(10))
+    worker, handled = jmsish.Worker(server.url, rabbitmq_stream_offset="first"), []
+
+    @worker.listener(queue, concurrency=4)
+    def handle(body: str):
+        handled.append(body)
+
+    with pytest.raises(jmsish.UnsupportedFeatureError, match="concurrency=1"), worker:
+        pass
+    assert handled == []

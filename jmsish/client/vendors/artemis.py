@@ -2,8 +2,18 @@
 
 from __future__ import annotations
 
-from jmsish.client.operations import Procedure
+from contextlib import suppress
+
+from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.redelivery import Requeue
+from jmsish.errors import OperationTimeoutError
+
+SETTLE_SECONDS = 0.01
+"""How long to wait after a drain that Artemis did not answer, because messages used up the credit.
+
+Artemis works on that drain in the background. Credit that arrives meanwhile can fetch a later message ahead of the
+returned ones. No frame marks the end of that work. A transaction needs no pause, because its discharge comes between.
+"""
 
 
 class DrainTwice(Requeue):
@@ -14,11 +24,14 @@ class DrainTwice(Requeue):
     """
 
     def after_drain(self, deadline: float | None) -> Procedure[None]:
-        drain = self.consumer.drain
+        drain, session = self.consumer.drain, self.consumer.session
         link = drain.link
         # A closing consumer can skip this: when its link detaches, Artemis requeues that message in order.
-        if self.consumer.closing or drain.used_all_credit:
+        if self.consumer.closing or link is None or not (link.attached and link.remote_attached):
             return
-        if link is not None and link.attached and link.remote_attached:
+        if not drain.used_all_credit:
             link.flow(1)
             yield from drain.wait(drain.start(link), deadline)
+        if drain.used_all_credit and session.controller is None:
+            with suppress(OperationTimeoutError):
+                yield StepFuture(), session.connection.request_deadline(SETTLE_SECONDS)

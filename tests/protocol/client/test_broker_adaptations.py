@@ -4,6 +4,7 @@ import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
+from jmsish.client.vendors.artemis import SETTLE_SECONDS
 from jmsish.client.vendors.rabbitmq import offers_rabbitmq_mechanisms
 from jmsish.codec import encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
@@ -108,6 +109,23 @@ def test_message_that_artemis_withholds_from_a_drain_is_requeued_too(profile, ex
     peer.take_log()
     peer.run(recovering)
     assert dispositions(peer) == expected
+
+
+def test_artemis_gets_time_to_finish_a_drain_that_a_message_ended():
+    peer = Peer(profile="artemis")
+    session, consumer = open_consumer(peer, prefetch=1)
+    peer.answers_drains = False
+    peer.enqueue(1)
+    peer.receive(consumer, 1)
+    peer.take_log()
+    recovering = session.recover()
+    next(recovering)
+    peer.enqueue(1, 2)
+    assert next(recovering)[1] == peer.core.now + SETTLE_SECONDS
+    assert dispositions(peer) == []
+    with pytest.raises(StopIteration):
+        recovering.throw(jmsish.OperationTimeoutError("timed out"))
+    assert dispositions(peer) == ["failed 0", "released 1"]
 
 
 def test_rabbitmq_redelivery_flag_does_not_count_as_a_failure():
