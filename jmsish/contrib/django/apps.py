@@ -1,0 +1,27 @@
+"""Registers the application with Django."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.apps import AppConfig
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+
+from jmsish.contrib.django import outbox
+
+
+class JMSishConfig(AppConfig):
+    name = "jmsish.contrib.django"
+    label = verbose_name = "jmsish"
+
+    def ready(self) -> None:
+        checks.register(_check_settings)
+
+
+def _check_settings(**_: Any) -> list[checks.CheckMessage]:
+    try:
+        outbox.relay()  # validates the whole setting, and connects to nothing
+    except (ImproperlyConfigured, TypeError, ValueError) as error:
+        return [checks.Error(str(error), id="jmsish.E001")]
+    return []

@@ -1,0 +1,40 @@
+"""Builds the worker of a Django project from its applications' ``listeners`` modules."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import Any
+
+from django.apps import apps
+from django.utils.module_loading import module_has_submodule
+
+from jmsish import Listeners, Worker
+from jmsish.contrib.django.conf import read_settings
+from jmsish.contrib.django.connections import manage_connections
+
+
+def create_worker(*app_labels: str, **options: Any) -> Worker:
+    """Create a worker with every ``jmsish.Listeners`` object in the applications' ``listeners`` modules.
+
+    The worker closes stale database connections around each handler, and pauses while a database is down.
+
+    Args:
+        *app_labels: The applications to include. The default is all that are installed.
+        **options: Arguments of ``Worker`` that replace those in ``JMSISH["OPTIONS"]``.
+
+    Raises:
+        LookupError: An application is not installed, or was named but has no listeners.
+    """
+    settings = read_settings()
+    worker = Worker(settings.url, **{**settings.options, **options})
+    worker.middleware(manage_connections)
+    found: dict[int, Listeners] = {}  # by identity: one module may import another's listeners
+    for app in map(apps.get_app_config, app_labels) if app_labels else apps.get_app_configs():
+        module = import_module(f"{app.name}.listeners") if module_has_submodule(app.module, "listeners") else None
+        own = {id(each): each for each in getattr(module, "__dict__", {}).values() if type(each) is Listeners}
+        if app_labels and not own:
+            raise LookupError(f"{app.name}.listeners does not exist, or has no jmsish.Listeners object")
+        found |= own
+    for listeners in found.values():
+        worker.include(listeners)
+    return worker

@@ -1,0 +1,152 @@
+"""Outbox: stores messages in the application's database transaction."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
+
+from sqlalchemy import Connection, Engine
+from sqlalchemy.orm import Session, registry, scoped_session
+from sqlalchemy.pool import SingletonThreadPool, StaticPool
+from typing_extensions import Unpack
+
+from jmsish._api.arguments import Body, Duration, to_positive_seconds
+from jmsish.app.context import COMPLETED, SendOptions
+from jmsish.contrib.inbox import DEFAULT_RETENTION
+from jmsish.contrib.relay import Relay, RelayOptions
+from jmsish.contrib.rows import create_row
+from jmsish.contrib.sqlalchemy import tables
+from jmsish.contrib.sqlalchemy.inbox import AsyncEngineInbox, EngineInbox
+from jmsish.contrib.sqlalchemy.storage import INSERT_STATE, AsyncEngineStorage, EngineStorage, select_state
+from jmsish.destination import Destination
+
+if TYPE_CHECKING:
+    from sqlalchemy.ext.asyncio import AsyncEngine, AsyncSession, async_scoped_session
+
+_INSERT = tables.outbox.insert().inline()
+
+
+class Outbox:
+    """Sends messages if and only if a database transaction commits.
+
+    Args:
+        engine: An ``Engine`` or ``AsyncEngine`` for PostgreSQL or SQLite.
+        inbox_retention: Seconds for which the inbox recognises a repeat. The default is seven days.
+
+    Attributes:
+        inbox: Worker middleware that applies each message once; see :class:`~jmsish.contrib.Inbox`. It gives the
+            handler a session as ``context.state["db"]``. With an ``AsyncEngine``, handlers must be ``async def``.
+
+    Raises:
+        TypeError: ``engine`` is not an engine.
+    """
+
+    inbox: EngineInbox | AsyncEngineInbox
+
+    def __init__(self, engine: Engine | AsyncEngine, *, inbox_retention: Duration = DEFAULT_RETENTION) -> None:
+        retention = to_positive_seconds(inbox_retention, "inbox_retention")
+        if isinstance(engine, Engine):
+            self.inbox = EngineInbox(engine, retention)
+        elif _is_asyncio(engine, "AsyncEngine"):
+            self.inbox = AsyncEngineInbox(engine, retention)
+        else:
+            raise TypeError(f"engine must be an Engine or AsyncEngine, not {type(engine).__name__}")
+        self._engine = engine
+
+    def create_tables(self) -> Any:
+        """Create the tables that do not exist yet. With an ``AsyncEngine``, await the result.
+
+        Raises:
+            IllegalStateError: The tables exist, and have a newer format.
+        """
+        if not isinstance(self._engine, Engine):
+            return _create_tables_async(self._engine)
+        with self._engine.begin() as connection:
+            _create_tables(connection)
+        return None
+
+    def send(
+        self,
+        db: Session | Connection | AsyncSession | scoped_session[Any] | async_scoped_session[Any],
+        destination: Destination | str,
+        body: Body = ...,
+        *,
+        json: object = ...,
+        **options: Unpack[SendOptions],
+    ) -> Awaitable[None]:
+        """Store a message in the current transaction. A relay sends it once that transaction has committed.
+
+        Args:
+            db: The ``Session``, ``Connection`` or ``AsyncSession`` that holds the transaction.
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            body: A message or a body, as for ``MessageProducer.send``.
+            json: A JSON value, dataclass or pydantic model to send instead of ``body``.
+            **options: As for ``JMSTemplate.send``. A time to live or a delay counts from this call.
+
+        Returns:
+            An awaitable, for symmetry with other asyncio calls. Awaiting it is optional.
+
+        Raises:
+            MessageFormatError: The body or a property has an unsupported type.
+            TypeError: ``db`` is not a session or connection.
+            ValueError: An option is out of range, or the destination is temporary.
+        """
+        if isinstance(db, (Session, Connection, scoped_session)):
+            db.execute(_INSERT, create_row(destination, body, json, options))
+        elif _is_asyncio(db, "AsyncSession", "async_scoped_session"):
+            # Unlike execute(), add() needs no await, so a forgotten one cannot lose the message.
+            db.add(_mapped_class()(**create_row(destination, body, json, options)))
+        elif _is_asyncio(db, "AsyncConnection"):
+            raise TypeError("with an AsyncConnection, call: await connection.run_sync(outbox.send, destination, ...)")
+        else:
+            raise TypeError(f"db must be a Session, Connection or AsyncSession, not {type(db).__name__}")
+        return COMPLETED
+
+    def relay(self, url: str, **options: Unpack[RelayOptions]) -> Relay:
+        """Create a relay, which sends the committed rows while it runs.
+
+        Args:
+            url: The broker's URL, as for ``connect``.
+            **options: The relay's settings, credentials and connection options; see
+                :class:`~jmsish.contrib.RelayOptions`.
+
+        Raises:
+            ValueError: The URL or an option is invalid, or the database is in memory.
+        """
+        engine = self._engine
+        # With one connection for all threads, the relay would see uncommitted rows, and commit them.
+        if isinstance(engine.pool, (SingletonThreadPool, StaticPool)):
+            raise ValueError("a relay needs its own database connection: use an SQLite file and the default pool")
+        if isinstance(engine, Engine):
+            return Relay(partial(EngineStorage, engine), url, **options)
+        return Relay(partial(AsyncEngineStorage, engine), url, **options)
+
+
+def _is_asyncio(value: object, *class_names: str) -> bool:
+    """Check a type without importing SQLAlchemy's asyncio extension, which fails if greenlet is missing."""
+    module = sys.modules.get("sqlalchemy.ext.asyncio")
+    return module is not None and isinstance(value, tuple(getattr(module, name) for name in class_names))
+
+
+@cache
+def _mapped_class() -> type[Any]:
+    class OutboxMessage:
+        """An outbox row that an ``AsyncSession`` inserts when it flushes."""
+
+    registry().map_imperatively(OutboxMessage, tables.outbox)
+    return OutboxMessage
+
+
+def _create_tables(connection: Connection) -> None:
+    tables.metadata.create_all(connection)
+    if (state := select_state(connection)) is None:
+        connection.execute(INSERT_STATE)
+    else:
+        state.check_format()
+
+
+async def _create_tables_async(engine: AsyncEngine) -> None:
+    async with engine.begin() as connection:
+        await connection.run_sync(_create_tables)

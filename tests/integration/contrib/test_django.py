@@ -1,0 +1,7 @@
+"""The Django application on SQLite."""
+
+from tests.support.outbox.projects import run_django_cases
+
+
+def test_cases_pass_under_pytest_django(tmp_path):
+    run_django_cases(f"sqlite:///{tmp_path}/shop.db")

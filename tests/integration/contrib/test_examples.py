@@ -1,0 +1,47 @@
+"""Runs the SQLAlchemy and Django examples as real processes."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import jmsish
+from tests.support.app import TIMEOUT, take
+from tests.support.docs.pages import ROOT
+
+APPLICATIONS = ROOT / "examples" / "applications"
+MANAGE = APPLICATIONS / "django_shop" / "manage.py"
+POST_ORDER = """
+from django.test import Client
+Client(SERVER_NAME="localhost").post("/orders", {"total": 25}, content_type="application/json")
+"""
+pytestmark = pytest.mark.skipif(os.name != "posix", reason="uses POSIX signals")
+
+
+@pytest.mark.parametrize(
+    ("preparations", "services"),
+    [
+        ([["-m", "sqlalchemy_shop", "25"]], [["-m", "jmsish", "worker", "sqlalchemy_shop", "sqlalchemy_shop:relay"]]),
+        ([[MANAGE, "migrate"], [MANAGE, "shell", "-c", POST_ORDER]], [[MANAGE, "jmsish_worker", "--relay"]]),
+        (
+            [[MANAGE, "migrate"], [MANAGE, "shell", "-c", POST_ORDER]],
+            [[MANAGE, "jmsish_worker", "shop"], [MANAGE, "jmsish_relay"]],
+        ),
+    ],
+    ids=["sqlalchemy", "django", "django-separate-relay"],
+)
+def test_order_is_billed_and_sigterm_stops_cleanly(tmp_path, preparations, services):
+    with jmsish.EmbeddedBroker() as broker:
+        path = os.pathsep.join([str(ROOT), str(APPLICATIONS)])
+        options = {"cwd": tmp_path, "env": os.environ | {"PYTHONPATH": path, "BROKER_URL": broker.listen().url}}
+        for arguments in preparations:
+            subprocess.run([sys.executable, *arguments], check=True, **options)
+        processes = [subprocess.Popen([sys.executable, *arguments], **options) for arguments in services]
+        try:
+            assert take(broker.url, "invoices")[0].json() == {"order": 1}
+        finally:
+            for process in processes:
+                process.terminate()
+            statuses = [process.wait(TIMEOUT) for process in processes]
+    assert statuses == [0] * len(services)

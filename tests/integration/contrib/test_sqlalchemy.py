@@ -1,0 +1,263 @@
+"""The SQLAlchemy outbox and inbox on SQLite."""
+
+import asyncio
+import sqlite3
+import time
+import uuid
+from contextlib import closing
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+import jmsish
+import jmsish.aio
+from jmsish.contrib import rows
+from jmsish.contrib.sqlalchemy import Outbox
+from tests.support.app import take, take_bodies, wait_for
+from tests.support.outbox.inbox_scenarios import InboxScenarios, create_billing, publish, run_until
+from tests.support.outbox.projects import SQLAlchemyProject
+from tests.support.outbox.relay_scenarios import RelayScenarios
+
+
+@pytest.fixture
+def broker():
+    with jmsish.EmbeddedBroker() as broker:
+        yield broker
+
+
+@pytest.fixture
+def project(tmp_path):
+    with closing(SQLAlchemyProject(f"sqlite:///{tmp_path}/shop.db")) as project:
+        yield project
+
+
+class TestRelay(RelayScenarios):
+    pass
+
+
+class TestInbox(InboxScenarios):
+    pass
+
+
+def describe(message):
+    headers = ("jms_message_id", "jms_correlation_id", "jms_reply_to", "jms_type", "jms_priority", "jms_delivery_mode")
+    values = [getattr(message, name) for name in headers]
+    return type(message), message.body, message.content_type, repr(message.properties), *values
+
+
+def test_messages_arrive_as_from_a_template(project, broker):
+    sends = [
+        {"body": "näive \U0001f600\0"},
+        {"body": b"\x00\xff", "priority": 9, "delivery_mode": jmsish.DeliveryMode.NON_PERSISTENT},
+        {"body": {"a": 1.5}, "properties": {"region": "eu", "n": 2**40, "JMSXGroupID": "g"}},
+        {"body": [1, "two"], "reply_to": "topic://answers", "correlation_id": "c"},
+        {"body": None, "type": "ping"},
+        {"json": {"lines": [{"sku": "A"}]}},
+        {"json": "é", "type": "placed", "priority": 0, "properties": {"id": uuid.uuid4(), "n": jmsish.types.Short(1)}},
+        {"json": 1, "correlation_id": "c", "properties": {"JMSXGroupID": "g"}},
+    ]
+    ids = ["plain", "ID:jms", uuid.uuid4(), 7, b"\x01", "ID:'; --", "ID:a", "ID:b"]
+    with project.transaction() as send, jmsish.JMSTemplate(broker.url) as jms:
+        for options, message_id in zip(sends, ids, strict=True):
+            send("relayed", **options, message_id=message_id)
+            jms.send("direct", **options, message_id=message_id)
+    with project.relay(broker.url):
+        relayed, direct = (list(map(describe, take(broker.url, queue, 8))) for queue in ("relayed", "direct"))
+    assert sorted(relayed, key=str) == sorted(direct, key=str)
+
+
+def test_stored_format_1_is_read(tmp_path, broker):
+    with closing(sqlite3.connect(tmp_path / "old.db")) as database:
+        database.executescript(Path(__file__).with_name("format-1.sql").read_text())
+    with closing(SQLAlchemyProject(f"sqlite:///{tmp_path}/old.db")) as project, project.relay(broker.url):
+        placed, greeting, data, mapping = take(broker.url, "stored", 4)
+        publish(broker, "orders", "handled before", message_id="ID:1")
+        run_until(create_billing(project, broker), 1)
+        assert (project.effects, len(project.errors)) == ([], 1)
+    assert (placed.json(), placed.jms_type, placed.properties["region"]) == ({"id": 7}, "placed", "eu")
+    assert (greeting.body, greeting.jms_correlation_id, greeting.jms_message_id) == ("héllo", "c1", "ID:text")
+    assert (greeting.jms_reply_to, greeting.jms_expiration) == (jmsish.Topic("answers"), 11_790_000_000_000)
+    assert (data.body, data.jms_message_id) == (b"\x00\xff", "ID:AMQP_ULONG:7")
+    assert data.jms_delivery_mode == jmsish.DeliveryMode.NON_PERSISTENT
+    assert (mapping.body, mapping.jms_priority) == ({"a": 1}, 2)
+
+
+def test_received_message_is_forwarded_with_a_new_id(project, broker):
+    publish(broker, "orders", "a", properties={"region": "eu"})
+    (received,) = take(broker.url, "orders")
+    project.send("archive", received, properties={"added": 1})
+    with project.relay(broker.url):
+        (copy,) = take(broker.url, "archive")
+    assert (copy.body, copy.properties["region"], copy.properties["added"]) == ("a", "eu", 1)
+    assert copy.jms_message_id != received.jms_message_id
+
+
+def test_time_to_live_and_delay_count_from_the_call(project, broker, monkeypatch):
+    an_hour_ago = int(time.time() - 3600) * 1000
+    with monkeypatch.context() as patch:
+        patch.setattr(rows, "now_milliseconds", lambda: an_hour_ago)
+        project.send("orders", "expired", time_to_live=60)
+        project.send("orders", "due", delivery_delay=3500, time_to_live=timedelta(hours=2))
+        project.send("orders", "not due", delivery_delay=7200)
+    with project.relay(broker.url):
+        wait_for(lambda: project.waiting == 0)
+    (message,) = take(broker.url, "orders")
+    assert (message.body, message.jms_expiration) == ("due", an_hour_ago + 7_200_000)
+    wait_for(lambda: (broker.queue("orders").expired, broker.queue("orders").depth) == (1, 1))
+
+
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ({"priority": 10}, ValueError),
+        ({"time_to_live": -1}, ValueError),
+        ({"message_id": ""}, ValueError),
+        ({"properties": {"x": object()}}, jmsish.MessageFormatError),
+        ({"colour": "red"}, TypeError),
+        ({"json": {}}, TypeError),
+    ],
+)
+def test_invalid_send_fails_at_the_call(project, options, error):
+    with project.transaction() as send, pytest.raises(error):
+        send("orders", "a", **options)
+    assert project.waiting == 0
+
+
+def test_temporary_destination_is_refused(project):
+    with pytest.raises(ValueError, match="may be gone"):
+        project.send(jmsish.TemporaryQueue("t"), "a")
+
+
+def test_connection_scoped_session_and_savepoint(project, broker):
+    outbox, scoped = project.outbox, scoped_session(sessionmaker(project.engine))
+    with project.engine.begin() as connection:
+        outbox.send(connection, "orders", "connection")
+    outbox.send(scoped, "orders", "scoped")
+    savepoint = scoped.begin_nested()
+    outbox.send(scoped, "orders", "rolled back")
+    savepoint.rollback()
+    scoped.commit()
+    with project.relay(broker.url):
+        assert take_bodies(broker.url, "orders", 2) == ["connection", "scoped"]
+
+
+def test_engine_is_not_a_transaction(project):
+    with pytest.raises(TypeError, match="not Engine"):
+        project.outbox.send(project.engine, "orders", "a")
+
+
+def test_relay_refuses_a_database_in_memory():
+    with pytest.raises(ValueError, match="SQLite file"):
+        Outbox(create_engine("sqlite://")).relay("vm://unused")
+
+
+def test_relay_refuses_to_start_without_tables(project, broker):
+    project.sql("DROP TABLE jmsish_inbox")
+    with pytest.raises(jmsish.IllegalStateError, match="create_tables"):
+        project.relay(broker.url).run()
+
+
+def test_handler_that_commits_cannot_separate_its_changes_from_its_sends(project, broker):
+    def commit_and_fail_once(context):
+        context.state["db"].commit()
+        assert context.attempt > 1
+
+    publish(broker, "orders", "a")
+    run_until(create_billing(project, broker, before=commit_and_fail_once), 1)
+    assert (project.effects, project.waiting) == (["a"], 1)
+
+
+def test_handler_that_rolls_back_keeps_its_inbox_record(project, broker):
+    def start_again(context):
+        context.state["db"].rollback()
+        project.add_effect(context, "instead")
+
+    publish(broker, "orders", "a", "a", message_id="ID:1")
+    run_until(create_billing(project, broker, before=start_again), 2)
+    assert project.effects == ["instead"]
+
+
+def test_autocommit_engine_pauses_the_worker(project, broker):
+    inbox = Outbox(project.engine.execution_options(isolation_level="AUTOCOMMIT")).inbox
+    publish(broker, "orders", "a")
+    with create_billing(project, broker, inbox=inbox) as worker:
+        wait_for(lambda: "AUTOCOMMIT" in (worker.health.problem or ""))
+    assert project.sql("SELECT * FROM jmsish_inbox") == []
+
+
+def test_inbox_applied_twice_fails_instead_of_waiting_for_itself(project, broker):
+    worker = project.worker(broker.url)
+    worker.listener("orders", middleware=[project.inbox] * 2, max_attempts=1)(lambda message: None)
+    publish(broker, "orders", "a")
+    run_until(worker, 1)
+    assert "applied twice" in take(broker.url, "orders.dead")[0].properties["jmsish_error"]
+
+
+def test_topic_without_a_subscription_gets_a_warning(project, broker, caplog):
+    worker = project.worker(broker.url)
+    worker.listener("topic://events", middleware=[project.inbox])(lambda message: None)
+    with worker:
+        publish(broker, "topic://events", "a", "b")
+        wait_for(lambda: worker.health.processed == 2)
+    assert caplog.text.count("name a subscription") == 1
+
+
+def test_handler_and_engine_must_both_be_asynchronous(project):
+    async def handle(message):
+        pass
+
+    asynchronous = Outbox(create_async_engine("sqlite+aiosqlite://"))
+    with pytest.raises(TypeError):
+        jmsish.aio.Worker("vm://unused").listener("orders", middleware=[project.inbox])(handle)
+    with pytest.raises(TypeError):
+        jmsish.Worker("vm://unused").listener("orders", middleware=[asynchronous.inbox])(lambda message: None)
+
+
+def test_asyncio(tmp_path, broker):
+    engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
+    outbox, worker = Outbox(engine), jmsish.aio.Worker(broker.url)
+
+    @worker.listener("orders", middleware=[outbox.inbox], backoff=0)
+    async def bill(order: str, context):
+        await context.state["db"].execute(text("INSERT INTO effects VALUES (:name)"), {"name": order})
+        context.send("invoices", order)
+        outbox.send(context.state["db"], "audit", order)
+        assert context.attempt > 1
+
+    async def main():
+        await outbox.create_tables()
+        async with AsyncSession(engine) as db:
+            outbox.send(db, "orders", "rolled back")
+            await db.rollback()
+            await db.execute(text("CREATE TABLE effects (name TEXT)"))
+            await outbox.send(db, "orders", "a", message_id="ID:1")
+            outbox.send(db, "orders", "a", message_id="ID:1")  # not awaited
+            outbox.send(db, "orders", "b")
+            await db.commit()
+        async with engine.begin() as connection:
+            with pytest.raises(TypeError, match="run_sync"):
+                outbox.send(connection, "orders", "c")
+            await connection.run_sync(outbox.send, "orders", "c")
+        async with outbox.relay(broker.url, poll_interval=0.01), worker:
+            sent = [await asyncio.to_thread(take_bodies, broker.url, queue, 3) for queue in ("invoices", "audit")]
+        async with engine.connect() as connection:
+            effects = (await connection.scalars(text("SELECT name FROM effects"))).all()
+        await engine.dispose()
+        return [*sent, effects]
+
+    assert asyncio.run(main()) == [["a", "b", "c"]] * 3
+
+
+def test_sqlite_writers_do_not_wait_for_a_blocked_relay(project, broker):
+    broker.declare_queue("orders", max_messages=1, overflow="block")
+    publish(broker, "orders", "a")
+    project.send("orders", "b", "c")
+    with project.relay(broker.url, timeout=0.2) as relay:
+        wait_for(lambda: relay.health.problem)
+        with Session(project.engine) as db, db.begin():
+            project.outbox.send(db, "orders", "d")
+        assert take_bodies(broker.url, "orders", 4) == ["a", "b", "c", "d"]

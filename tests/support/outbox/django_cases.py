@@ -1,0 +1,161 @@
+"""The Django tests, which `run_django_cases` runs under pytest-django."""
+
+import threading
+from contextlib import contextmanager, suppress
+
+import pytest
+from django.core.management import CommandError, call_command
+from django.db import DatabaseError, connection, transaction
+from django.test import override_settings
+from shop.models import Invoice, Order
+
+import jmsish
+from jmsish.contrib.django import create_worker, outbox, template
+from jmsish.contrib.django.models import OutboxMessage
+from tests.support.app import take, take_bodies, wait_for
+from tests.support.outbox import inbox_scenarios, relay_scenarios
+from tests.support.outbox.django_settings import URL
+from tests.support.outbox.inbox_scenarios import publish, run_until
+from tests.support.outbox.outages import database_outage
+from tests.support.outbox.projects import Project
+
+pytestmark = pytest.mark.django_db(transaction=True)
+ON_POSTGRESQL = connection.vendor == "postgresql"
+
+
+class DjangoProject(Project):
+    def __init__(self, settings):
+        super().__init__(URL)
+        self._settings = settings
+        self.inbox = type(outbox)().inbox  # has not warned yet
+
+    @contextmanager
+    def transaction(self):
+        with transaction.atomic():
+            yield outbox.send
+        connection.close()
+
+    def relay(self, url, **options):
+        self._settings.JMSISH = {"URL": url, "RELAY": {"poll_interval": 0.01}}
+        return outbox.relay(**options)
+
+    def worker(self, url):
+        self._settings.JMSISH = self._settings.JMSISH | {"URL": url}
+        with override_settings(INSTALLED_APPS=["jmsish.contrib.django"]):  # without the example's listeners
+            return create_worker()
+
+    def execute(self, context, statement):
+        with connection.cursor() as cursor:
+            cursor.execute(statement)
+
+    def inbox_with_retention(self, seconds):
+        self._settings.JMSISH = self._settings.JMSISH | {"INBOX_RETENTION": seconds}
+        return self.inbox
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _flush_with_delete():
+    """Empty the tables between tests without TRUNCATE, which replaces files and can take seconds on a busy disk."""
+    connection.ops.sql_flush = lambda style, tables, **_: [f"DELETE FROM {table}" for table in tables]
+
+
+@pytest.fixture
+def broker(jms_broker, settings):
+    settings.JMSISH = {"URL": jms_broker.url}
+    return jms_broker
+
+
+@pytest.fixture
+def project(settings):
+    project = DjangoProject(settings)
+    yield project
+    project.close()
+
+
+@pytest.fixture
+def outage():
+    connection.close()
+    return lambda: database_outage(URL)
+
+
+class TestRelay(relay_scenarios.PostgreSQLRelayScenarios if ON_POSTGRESQL else relay_scenarios.RelayScenarios):
+    pass
+
+
+class TestInbox(inbox_scenarios.PostgreSQLInboxScenarios if ON_POSTGRESQL else inbox_scenarios.InboxScenarios):
+    pass
+
+
+def test_example_bills_an_order(client, broker):
+    assert client.post("/orders", {"total": 5}, content_type="application/json").status_code == 201
+    with outbox.relay(), create_worker():
+        assert take(broker.url, "invoices")[0].json() == {"order": Order.objects.get().id}
+    assert Invoice.objects.get().total == 5
+
+
+def test_template_follows_the_setting(broker, settings):
+    template.send("a", "first")
+    with jmsish.EmbeddedBroker() as other:
+        settings.JMSISH = {"URL": other.url}
+        template.send("a", "second")
+        assert (take_bodies(broker.url, "a"), take_bodies(other.url, "a")) == (["first"], ["second"])
+
+
+def test_migrations_match_the_models():
+    call_command("makemigrations", "--check", "--dry-run")
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (None, "needs the URL"),
+        ({"URL": "vm://a", "RETENTION": 1}, "unknown key 'RETENTION'"),
+        ({"URL": "vm://a", "DATABASE": "other"}, "not in DATABASES"),
+        ({"URL": "vm://a", "INBOX_RETENTION": 0}, "more than 0"),
+        ({"URL": "vm://a", "OPTIONS": {"pasword": "x"}}, "pasword"),
+        ({"URL": "vm://a", "RELAY": {"lease": -1}}, "lease"),
+    ],
+)
+def test_invalid_setting_fails_the_system_check(settings, value, text):
+    settings.JMSISH = value
+    with pytest.raises(CommandError, match=text):
+        call_command("check")
+
+
+@pytest.mark.parametrize(("label", "text"), [("typo", "No installed app"), ("jmsish", "no jmsish.Listeners")])
+def test_worker_command_refuses_an_application_without_listeners(label, text):
+    with pytest.raises(CommandError, match=text):
+        call_command("jmsish_worker", label)
+
+
+def test_swallowed_model_error_does_not_acknowledge_a_rolled_back_message(project, broker):
+    worker, taken = project.worker(broker.url), Order.objects.create(total=1)
+
+    @worker.listener("orders", middleware=[outbox.inbox], max_attempts=1)
+    def bill(order: str):
+        Order.objects.create(total=2)
+        with suppress(DatabaseError):
+            Order.objects.create(id=taken.id, total=3)
+
+    publish(broker, "orders", "a")
+    assert (run_until(worker, 1).dead_lettered, Order.objects.count(), OutboxMessage.objects.count()) == (1, 1, 0)
+
+
+if ON_POSTGRESQL:
+
+    def test_handlers_without_the_inbox_survive_an_outage(project, broker, outage):
+        worker, has_connected = project.worker(broker.url), threading.Event()
+
+        @worker.listener("orders", max_attempts=1, backoff=0.01)
+        def store(total: str):
+            Order.objects.create(total=total)
+            has_connected.set()
+
+        with worker:
+            publish(broker, "orders", "0")
+            wait_for(has_connected.is_set)
+            with outage():
+                publish(broker, "orders", *map(str, range(1, 21)))
+                wait_for(lambda: worker.health.problem)
+            wait_for(lambda: worker.health.processed == 21)
+        assert (worker.health.dead_lettered, Order.objects.count()) == (0, 21)

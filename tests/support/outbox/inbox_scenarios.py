@@ -1,0 +1,225 @@
+"""What the inbox promises. Subclasses supply the fixture `project`."""
+
+import threading
+import time
+
+import pytest
+
+import jmsish
+from tests.support.app import TIMEOUT, take, take_bodies, wait_for
+
+
+def publish(broker, destination, *bodies, **options):
+    with jmsish.JMSTemplate(broker.url) as jms:
+        for body in bodies:
+            jms.send(destination, body, **options)
+
+
+def create_billing(project, broker, *, inbox=None, before=lambda context: None, **options):
+    """Return a worker that records each order and sends an invoice."""
+    worker = project.worker(broker.url)
+
+    @worker.listener("orders", middleware=[inbox or project.inbox], backoff=0.01, **options)
+    def bill(order: str, context):
+        project.add_effect(context, order)
+        context.send("invoices", order)
+        before(context)
+
+    return worker
+
+
+def run_until(worker, processed):
+    with worker:
+        wait_for(lambda: worker.health.processed + worker.health.dead_lettered >= processed)
+    return worker.health
+
+
+class InboxScenarios:
+    def test_repeat_is_skipped(self, project, broker):
+        publish(broker, "orders", "a", "a", message_id="ID:1")
+        publish(broker, "orders", "b")
+        with project.relay(broker.url):
+            assert run_until(create_billing(project, broker), 3).failures == 0
+            assert take_bodies(broker.url, "invoices", 2) == ["a", "b"]
+        assert project.effects == ["a", "b"]
+
+    def test_two_copies_at_once_take_effect_once(self, project, broker):
+        def wait_for_the_other_copy(context):
+            wait_for(lambda: broker.queue("orders").acquired == 2)
+            time.sleep(0.05)  # lets the other copy reach its insert
+
+        worker = create_billing(project, broker, before=wait_for_the_other_copy, concurrency=2, prefetch=0)
+        publish(broker, "orders", "a", "a", message_id="ID:1")
+        assert run_until(worker, 2).failures == 0
+        assert (project.effects, project.waiting) == (["a"], 1)
+
+    def test_failed_attempt_leaves_nothing(self, project, broker):
+        publish(broker, "orders", "a")
+        assert run_until(create_billing(project, broker, before=lambda context: 1 / (context.attempt - 1)), 1).processed
+        assert (project.effects, project.waiting) == (["a"], 1)
+
+    def test_sends_and_reply_survive_a_failure_after_the_database_commit(self, project, broker):
+        def fail_once_afterwards(context, call_next):
+            result = call_next()
+            assert context.attempt > 1
+            return result
+
+        worker = project.worker(broker.url)
+
+        @worker.listener("orders", middleware=[fail_once_afterwards, project.inbox], backoff=0)
+        def bill(order: str, context):
+            context.send("invoices", order, priority=7)
+            return {"billed": order}
+
+        publish(broker, "orders", "a", reply_to="answers", correlation_id="c1")
+        run_until(worker, 1)
+        assert project.waiting == 2
+        with project.relay(broker.url):
+            (invoice,), (answer,) = take(broker.url, "invoices"), take(broker.url, "answers")
+        assert (invoice.body, invoice.jms_priority) == ("a", 7)
+        assert (answer.json(), answer.jms_correlation_id) == ({"billed": "a"}, "c1")
+
+    def test_reply_to_a_temporary_queue_needs_no_relay(self, project, broker):
+        worker = project.worker(broker.url)
+        worker.listener("prices", middleware=[project.inbox])(lambda message: "9.99")
+        with worker, jmsish.JMSTemplate(broker.url) as jms:
+            assert jms.request("prices", "sku", timeout=TIMEOUT).body == "9.99"
+
+    def test_key_is_per_destination_and_subscription_but_not_per_handler(self, project, broker):
+        def create_worker(version):
+            def handle(message, context):
+                project.add_effect(context, context.subscription or context.destination.name)
+
+            handle.__qualname__ = handle.__name__ = version
+            worker, options = project.worker(broker.url), {"middleware": [project.inbox]}
+            for name in ("q1", "q2"):
+                worker.listener(name, **options)(handle)
+            for name in ("s1", "s2"):
+                worker.listener("topic://events", subscription=name, durable=True, shared=True, **options)(handle)
+            return worker
+
+        for version in ("original", "renamed"):
+            with create_worker(version) as worker:
+                for destination in ("q1", "q2", "topic://events"):
+                    publish(broker, destination, "x", message_id="ID:1")
+                wait_for(lambda: worker.health.processed == 4)
+        assert project.effects == ["q1", "q2", "s1", "s2"]
+
+    def test_message_without_id_is_dead_lettered_unless_there_is_a_key(self, project, broker):
+        with jmsish.connect(broker.url) as connection:
+            producer = connection.create_session().create_producer("orders")
+            producer.disable_message_id = True
+            producer.send("a")
+            run_until(create_billing(project, broker), 1)
+            assert "with_key" in take(broker.url, "orders.dead")[0].properties["jmsish_error"]
+            for body in ("b", "b", "", "c"):
+                producer.send(body)
+        health = run_until(create_billing(project, broker, inbox=project.inbox.with_key(lambda m: m.body)), 4)
+        assert (project.effects, health.dead_lettered) == (["b", "c"], 1)
+
+    def test_replayed_dead_letters_keep_their_key(self, project, broker):
+        publish(broker, "orders", "a", "a", message_id="ID:1")
+        run_until(create_billing(project, broker, before=lambda context: 1 / 0, max_attempts=1), 2)
+        publish(broker, "orders", *take(broker.url, "orders.dead", 2))
+
+        def forward_once(context):
+            if "again" not in context.message.properties:
+                context.send("orders", context.message, properties={"again": True})
+
+        with project.relay(broker.url):
+            run_until(create_billing(project, broker, before=forward_once), 3)
+        assert project.effects == ["a", "a"]  # one for both replayed copies, and one for the forwarded message
+
+    def test_other_database_errors_are_the_handlers(self, project, broker):
+        publish(broker, "orders", "a")
+        worker = create_billing(project, broker, before=lambda c: project.execute(c, "SELECT 1 FROM x"), max_attempts=2)
+        health = run_until(worker, 1)
+        assert (health.failures, health.dead_lettered, project.effects, project.waiting) == (2, 1, [], 0)
+
+    def test_missing_table_pauses_the_worker(self, project, broker):
+        project.sql("ALTER TABLE jmsish_inbox RENAME TO hidden")
+        publish(broker, "orders", "a")
+        with create_billing(project, broker, max_attempts=1) as worker:
+            try:
+                wait_for(lambda: "jmsish_inbox" in (worker.health.problem or ""))
+            finally:
+                project.sql("ALTER TABLE hidden RENAME TO jmsish_inbox")
+            wait_for(lambda: worker.health.processed)
+        assert project.effects == ["a"]
+
+    @pytest.mark.parametrize("relay_runs", [False, True])
+    def test_worker_warns_once_if_no_relay_runs(self, project, broker, caplog, relay_runs):
+        publish(broker, "orders", "a", "b")
+        with project.relay(broker.url, lease=600) as relay:
+            if not relay_runs:
+                relay.stop()
+            run_until(create_billing(project, broker), 2)
+        assert caplog.text.count("no outbox relay is running") == (0 if relay_runs else 1)
+
+    def test_relay_deletes_only_expired_records(self, project, broker):
+        publish(broker, "orders", "kept")
+        run_until(create_billing(project, broker), 1)
+        kept = project.sql("SELECT key FROM jmsish_inbox")
+        publish(broker, "orders", "expires")
+        run_until(create_billing(project, broker, inbox=project.inbox_with_retention(0.001)), 1)
+        with project.relay(broker.url):
+            wait_for(lambda: project.sql("SELECT key FROM jmsish_inbox") == kept)
+
+
+class PostgreSQLInboxScenarios(InboxScenarios):
+    def test_second_copy_takes_effect_if_the_first_fails(self, project, broker):
+        is_first = threading.Lock()
+
+        def fail_while_the_other_waits(context):
+            if is_first.acquire(blocking=False):
+                wait_for(lambda: project.sql("SELECT 1 FROM pg_locks WHERE NOT granted"))
+                raise KeyError
+
+        options = {"concurrency": 2, "prefetch": 0, "max_attempts": 1}
+        publish(broker, "orders", "a", "a", message_id="ID:1")
+        health = run_until(create_billing(project, broker, before=fail_while_the_other_waits, **options), 2)
+        assert (health.dead_lettered, project.effects, project.waiting) == (1, ["a"], 1)
+
+    @pytest.mark.parametrize("noticed_by", ["handler", "commit"])
+    def test_dropped_connection_costs_no_attempt(self, project, broker, noticed_by):
+        drops = [True]
+
+        def drop_connection(context):
+            if drops and drops.pop():
+                project.sql(
+                    "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE backend_xid IS NOT NULL"
+                )
+                if noticed_by == "handler":
+                    project.execute(context, "SELECT 1")
+
+        publish(broker, "orders", "a", "b")
+        health = run_until(create_billing(project, broker, before=drop_connection, max_attempts=1), 2)
+        assert (health.dead_lettered, project.effects, project.waiting) == (0, ["a", "b"], 2)
+
+    def test_outage_pauses_the_worker(self, project, broker, outage):
+        with create_billing(project, broker, max_attempts=1) as worker:
+            with outage():
+                publish(broker, "orders", "a", "b")
+                wait_for(lambda: "OperationalError" in (worker.health.problem or ""))
+            wait_for(lambda: worker.health.processed == 2)
+        assert (worker.health.dead_lettered, project.effects) == (0, ["a", "b"])
+
+    def test_statement_timeout_is_the_handlers(self, project, broker):
+        def time_out(context):
+            project.execute(context, "SET LOCAL statement_timeout = 20")
+            project.execute(context, "SELECT pg_sleep(60)")
+
+        publish(broker, "orders", "a")
+        assert run_until(create_billing(project, broker, before=time_out, max_attempts=1), 1).dead_lettered == 1
+
+    def test_swallowed_error_does_not_acknowledge_a_rolled_back_message(self, project, broker):
+        worker = project.worker(broker.url)
+
+        @worker.listener("orders", middleware=[project.inbox], max_attempts=1)
+        def bill(order: str, context):
+            project.add_effect(context, order)
+            with pytest.raises(Exception, match="division by zero"):
+                project.execute(context, "SELECT 1 / 0")
+
+        publish(broker, "orders", "a")
+        assert (run_until(worker, 1).dead_lettered, project.effects) == (1, [])

@@ -1,0 +1,88 @@
+"""An application's view of the outbox, with one interface for SQLAlchemy and Django."""
+
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+from functools import partial
+
+import sqlalchemy
+from sqlalchemy.orm import Session
+
+import jmsish
+from jmsish.contrib.sqlalchemy import Outbox
+from tests.support.docs.pages import PYTEST, ROOT
+
+
+class Project:
+    """A database with the outbox's tables, and a table `effects` that handlers write to."""
+
+    def __init__(self, url):
+        self.engine = sqlalchemy.create_engine(url)
+        self._inspector = sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool)
+        self.sql("CREATE TABLE effects (name TEXT)")
+
+    def sql(self, statement, **parameters):
+        """Run a statement on a connection of its own, and return the first column of the result."""
+        with self._inspector.begin() as connection:
+            result = connection.execute(sqlalchemy.text(statement), parameters)
+            return result.scalars().all() if result.returns_rows else None
+
+    @property
+    def effects(self):
+        return self.sql("SELECT name FROM effects ORDER BY name")
+
+    @property
+    def waiting(self):
+        return self.sql("SELECT count(*) FROM jmsish_outbox WHERE error IS NULL")[0]
+
+    @property
+    def errors(self):
+        return self.sql("SELECT error FROM jmsish_outbox WHERE error IS NOT NULL ORDER BY id")
+
+    def send(self, destination, *bodies, **options):
+        with self.transaction() as send:
+            for body in bodies:
+                send(destination, body, **options)
+
+    def add_effect(self, context, name):
+        self.execute(context, f"INSERT INTO effects VALUES ('{name}')")
+
+    def close(self):
+        self.sql("DROP TABLE effects")
+        self.engine.dispose()
+
+
+class SQLAlchemyProject(Project):
+    def __init__(self, url):
+        super().__init__(url)
+        self.outbox = Outbox(self.engine)
+        self.outbox.create_tables()
+        self.inbox = self.outbox.inbox
+
+    @contextmanager
+    def transaction(self):
+        with Session(self.engine) as db, db.begin():
+            yield partial(self.outbox.send, db)
+
+    def relay(self, url, **options):
+        return self.outbox.relay(url, **{"poll_interval": 0.01, **options})
+
+    def worker(self, url):
+        return jmsish.Worker(url)
+
+    def execute(self, context, statement):
+        context.state["db"].execute(sqlalchemy.text(statement))
+
+    def inbox_with_retention(self, seconds):
+        return Outbox(self.engine, inbox_retention=seconds).inbox
+
+
+def run_django_cases(database_url, *arguments):
+    """Run `django_cases.py` under pytest-django, in a process of its own because Django's settings are global."""
+    environment = os.environ | {"DATABASE_URL": database_url, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environment["PYTHONPATH"] = os.pathsep.join([str(ROOT), str(ROOT / "examples/applications/django_shop")])
+    command = [sys.executable, *PYTEST, "-p", "pytest_django.plugin", "--ds=tests.support.outbox.django_settings"]
+    command += ["--noconftest", "--import-mode=importlib", f"--rootdir={ROOT}", "tests/support/outbox/django_cases.py"]
+    result = subprocess.run([*command, *arguments], cwd=ROOT, env=environment, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
