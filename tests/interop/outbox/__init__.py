@@ -1,0 +1,1 @@
+"""The outbox and inbox on PostgreSQL and real brokers."""

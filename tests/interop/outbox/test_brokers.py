@@ -1,0 +1,76 @@
+"""How the relay reads the refusals of real brokers."""
+
+import time
+from contextlib import closing
+
+import pytest
+
+import jmsish
+from jmsish.contrib import relay, sender
+from tests.interop.brokers import CAPACITY
+from tests.interop.support import TIMEOUT, drain_queue, on_brokers, slow, wait_until
+from tests.support.outbox.projects import SQLAlchemyProject
+
+BROKERS = ("artemis", "rabbitmq:quorum", *slow("rabbitmq:classic", "classic", "broker-j"))
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    monkeypatch.setattr(sender, "MISSING_GRACE", 0.1)
+    monkeypatch.setattr(relay, "_MAX_RETRY_DELAY", 0.05)
+    with closing(SQLAlchemyProject(f"sqlite:///{tmp_path}/shop.db")) as project:
+        yield project
+
+
+@on_brokers(*BROKERS)
+def test_full_queue_loses_and_reorders_nothing(server, project, connection):
+    queue, bodies = server.create_queue("full"), [f"{number:0100}" for number in range(5 * CAPACITY)]
+    project.send(queue, *bodies)
+    with project.relay(server.url, timeout=2) as running:
+        wait_until(lambda: running.health.problem, "the queue to fill")
+        consumer = connection.create_session().create_consumer(queue)
+        assert [consumer.receive(TIMEOUT).body for _ in bodies] == bodies
+        wait_until(lambda: project.waiting == 0, "the outbox to empty")
+    assert (project.errors, consumer.receive_no_wait()) == ([], None)
+
+
+@on_brokers(*BROKERS)
+@pytest.mark.parametrize("behaviour", ["missing", "forbidden"])
+def test_unusable_queue_is_set_aside(server, project, queue, behaviour):
+    with project.transaction() as send:
+        send(queue, "first")
+        send(server.create_queue(behaviour), "set aside")
+        send(queue, "last")
+    with project.relay(server.url):
+        wait_until(lambda: project.waiting == 0, "the outbox to empty")
+    assert (drain_queue(server.url, queue, 2), len(project.errors)) == (["first", "last"], 1)
+
+
+@on_brokers(*BROKERS)
+def test_topic_without_subscribers_counts_as_sent(server, project):
+    project.send("topic://plain.unheard", "a", "b")
+    with project.relay(server.url):
+        wait_until(lambda: project.waiting == 0, "the outbox to empty")
+    assert project.errors == []
+
+
+@on_brokers(*BROKERS)
+def test_message_arrives_as_stored_and_an_expired_one_does_not(server, project, queue, connection):
+    project.send(queue, "expired", time_to_live=0.001)
+    with project.transaction() as send:
+        send(queue, json={"id": 7}, message_id="ID:order-7", type="placed", reply_to=queue, properties={"n": 1})
+    time.sleep(0.01)
+    consumer = connection.create_session().create_consumer(queue)
+    with project.relay(server.url):
+        message = consumer.receive(TIMEOUT)
+    assert (message.json(), message.jms_message_id, message.jms_type) == ({"id": 7}, "ID:order-7", "placed")
+    assert (message.jms_reply_to, message.properties["n"]) == (queue, 1)
+    assert message.jms_delivery_mode == jmsish.DeliveryMode.PERSISTENT
+
+
+@on_brokers("rabbitmq:quorum")
+def test_delay_is_set_aside_where_the_broker_would_ignore_it(server, project, queue):
+    project.send(queue, "later", delivery_delay=3600)
+    with project.relay(server.url):
+        wait_until(lambda: project.errors, "the row to be set aside")
+    assert "no delayed delivery" in project.errors[0]
