@@ -24,6 +24,7 @@ from jmsish.errors import JMSError, TransactionInDoubtError, TransactionRolledBa
 from jmsish.events import ConnectionEvent, ConnectionRestored, DeliveriesLost
 from jmsish.message import Message
 from jmsish.otel import carrier
+from jmsish.otel.workers import ObservedWorker, WorkerInstruments
 
 INJECTIONS = ("annotations", "properties")
 
@@ -67,13 +68,19 @@ class Telemetry:
             raise ValueError(f"inject must be {' or '.join(INJECTIONS)}, not {inject!r}")
         self.inject = inject
         self.tracer = trace.get_tracer("jmsish", VERSION, tracer_provider)
-        self.instruments = Instruments(metrics.get_meter("jmsish", VERSION, meter_provider), self._depths)
+        meter = metrics.get_meter("jmsish", VERSION, meter_provider)
+        self.instruments = Instruments(meter, self._depths)
+        self._workers = WorkerInstruments(meter)
         self._connections: dict[int, weakref.ref[ClientConnection]] = {}
 
     def on_created(self, connection: ClientConnection) -> None:
         """Start sampling the prefetch buffers of a new connection."""
         key = id(connection)
         self._connections[key] = weakref.ref(connection, lambda _: self._connections.pop(key, None))
+
+    def on_worker(self, worker: ObservedWorker) -> None:
+        """Start reporting the counts of a worker."""
+        self._workers.add(worker)
 
     def session_class(self, base: type[Any]) -> type[Any]:
         """Return the instrumented subclass of a session class."""
