@@ -8,7 +8,7 @@ from jmsish.client.vendors.artemis import SETTLE_SECONDS
 from jmsish.client.vendors.rabbitmq import offers_rabbitmq_mechanisms
 from jmsish.codec import encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
-from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA
+from jmsish.message.fields import CONTENT_TYPE, DATA
 from jmsish.types import Byte, Long, Symbol, Timestamp
 from tests.support.client.rig import new_consumer
 from tests.support.protocol.peer import Peer, message
@@ -142,7 +142,7 @@ def test_rabbitmq_gets_text_as_data_and_always_a_body():
     peer.run(producer.send(annotation("x-opt-jms-msg-type", Byte(0)), None))
     text, empty = (ReceivedMessage(frame.payload) for frame in peer.frames if frame.name == "transfer")
     assert (text.body(), text.property(CONTENT_TYPE)) == ((DATA, b"m1"), "text/plain; charset=utf-8")
-    assert empty.body() == (AMQP_VALUE, None)
+    assert empty.body() == (DATA, b"")
 
 
 def test_rabbitmq_virtual_host_is_prefixed_or_the_connection_fails():
