@@ -12,6 +12,7 @@ from jmsish.app.policy import Decision, error_type
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message, TextMessage
+from jmsish.message.fields import REMOTE_ERROR
 from jmsish.types import Long
 
 ORIGINAL_DESTINATION = "jmsish_original_destination"
@@ -90,7 +91,7 @@ def create_error_reply(request: Message, error: Exception) -> OutgoingMessage | 
     with suppress(Exception):  # an application's __str__ can fail
         text = str(error)
     reply = TextMessage(_shorten(text, MAX_ERROR_LENGTH))
-    reply.properties["jmsish_remote_error"] = error_type(error)
+    reply.properties[REMOTE_ERROR] = error_type(error)
     return create_reply(request, reply)
 
 

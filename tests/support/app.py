@@ -2,12 +2,17 @@
 
 import asyncio
 import inspect
+import json
+import subprocess
+import sys
 import threading
 import time
 from contextlib import contextmanager
+from pathlib import Path
 from types import SimpleNamespace
 
 import jmsish.aio
+from jmsish.sync.worker_slot import Slot
 
 TIMEOUT = 60
 
@@ -75,3 +80,36 @@ def take(url, queue, count=1):
 
 def take_bodies(url, queue, count=1):
     return [message.body for message in take(url, queue, count)]
+
+
+@contextmanager
+def restart_after_crashes(*arguments, **options):
+    """Run `crashing_worker.py`, again after each crash. Enter the block once it has dead-lettered a message."""
+    command = [sys.executable, Path(__file__).with_name("crashing_worker.py"), *arguments, json.dumps(options)]
+    for _ in range(10):
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
+            watchdog = threading.Timer(TIMEOUT, process.kill)
+            watchdog.start()
+            try:
+                if process.stdout.readline():
+                    yield
+                    return
+                process.wait()
+            finally:
+                watchdog.cancel()
+                process.terminate()
+        assert process.returncode == 70, "the worker neither crashed nor dead-lettered a message"
+    raise AssertionError("the worker keeps crashing")
+
+
+def record_waits(monkeypatch):
+    """Return a list that gets an entry whenever a threaded worker has waited before it tries a message again."""
+    waits, wait = [], Slot._wait
+    monkeypatch.setattr(Slot, "_wait", lambda *arguments: waits.append(wait(*arguments)))
+    return waits
+
+
+def run_until(worker, **counts):
+    """Run a worker until each named counter of its health has reached the given value."""
+    with worker:
+        wait_for(lambda: all(getattr(worker.health, name) >= count for name, count in counts.items()))

@@ -13,7 +13,7 @@ from jmsish.app.policy import RetryPolicy
 from jmsish.cli.main import main
 from jmsish.codec.message.encoder import encode_message
 from jmsish.message.fields import AMQP_VALUE, MESSAGE_TYPE
-from tests.support.app import TIMEOUT, take, take_bodies, wait_for
+from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 
 
 @dataclass
@@ -31,11 +31,6 @@ def forward(body: str, context):
 
 def fail(message):
     raise RuntimeError("no stock")
-
-
-def run_until(worker, **counts):
-    with worker:
-        wait_for(lambda: all(getattr(worker.health, name) >= count for name, count in counts.items()))
 
 
 @pytest.mark.parametrize(
@@ -384,6 +379,11 @@ def test_handler_is_testable_without_broker():
         ("topic://t", {"concurrency": 2}, "shared"),
         ("topic://t", {"durable": True}, "subscription"),
         ("topic://t", {"durable": True, "subscription": "s"}, "client_id"),
+        ("in", {"batch_size": "many"}, "batch_size"),
+        ("in", {"retry": "later"}, "retry"),
+        ("in", {"time_limit": 0}, "time_limit"),
+        ("in", {"pause_on": OSError, "dead_letter_on": (OSError,)}, "both"),
+        ("topic://t", {"retry": "requeue"}, "every subscriber"),
         ("topic://t.#", {}, "dead_letter"),
     ],
 )

@@ -132,6 +132,7 @@ WORKERS = {
     "listener": listener,
     "Worker": partial(managed_worker, api="sync"),
     "aio-Worker-batches": partial(managed_worker, api="aio", batch_size=4),
+    "Worker-auto": partial(managed_worker, api="sync", batch_size="auto"),
 }
 
 

@@ -8,7 +8,7 @@ import pytest
 import jmsish
 from tests.interop.brokers import CAPACITY
 from tests.interop.support import REAL_BROKERS, TIMEOUT, drain_queue, fill, on_brokers
-from tests.support.app import take, wait_for
+from tests.support.app import record_waits, take, wait_for
 
 pytestmark = on_brokers(*REAL_BROKERS, "bundled")
 
@@ -32,7 +32,8 @@ def test_retries_outlast_delivery_limit(server):
 
 
 @pytest.mark.parametrize("target", ["full", "forbidden", "missing"])
-def test_message_survives_refusing_dead_letter_queue(server, target, monkeypatch, caplog):
+def test_message_survives_refusing_dead_letter_queue(server, target, monkeypatch):
+    waits = record_waits(monkeypatch)
     source, dead = server.create_queue(), server.create_queue(target)
     fillers = 0
     with suppress(jmsish.JMSError), jmsish.JMSTemplate(server.url) as jms:
@@ -41,9 +42,9 @@ def test_message_survives_refusing_dead_letter_queue(server, target, monkeypatch
             fillers += 1
     fill(server.url, source, ["a", "b"])
     worker = jmsish.Worker(server.url, send_timeout=0.1)  # Artemis blocks a sender to a full queue
-    worker.listener(source, max_attempts=1, backoff=0, dead_letter=dead)(fail)
+    worker.listener(source, max_attempts=1, backoff=0, max_backoff=0, dead_letter=dead)(fail)
     with worker:
-        wait_for(lambda: caplog.text.count("keeping the message") >= ATTEMPTS or worker.health.dead_lettered == 2)
+        wait_for(lambda: len(waits) >= ATTEMPTS or worker.health.dead_lettered == 2)
         assert not worker.health or worker.health.dead_lettered
     moved = worker.health.dead_lettered  # ActiveMQ Classic sometimes accepts more after it has refused a message
     found = drain_queue(server.url, source, 2 - moved)

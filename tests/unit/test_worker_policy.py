@@ -1,0 +1,104 @@
+"""The failure policy and the batch sizer, without a broker."""
+
+import builtins
+
+import pytest
+
+import jmsish
+from jmsish.app.batching import MAX_AUTOMATIC_BATCH, BatchSizer
+from jmsish.app.dead_letters import default_dead_letter_queue
+from jmsish.app.policy import Action, Cause, DependencyDown, Failure, Progress, RetryPolicy, TimeLimitExceeded
+from jmsish.app.routing import Flow
+
+ERROR = KeyError("sofa")
+
+
+def make_policy(**options):
+    return RetryPolicy(**{"max_attempts": 3, "max_deliveries": 8, "backoff": 1, "max_backoff": 60, **options})
+
+
+def decide(policy, causes, expires_in=None, step=0):
+    progress = Progress()
+    return [policy.decide(progress, Failure(cause, ERROR), step * n, expires_in) for n, cause in enumerate(causes)]
+
+
+@pytest.mark.parametrize(
+    ("error", "cause"),
+    [
+        (RuntimeError(), Cause.FAILED),
+        (jmsish.DeadLetter(), Cause.PERMANENT),
+        (ConnectionResetError(), Cause.UNAVAILABLE),
+        (FileNotFoundError(), Cause.PERMANENT),  # more specific than OSError
+        (TimeoutError(), Cause.UNAVAILABLE),
+        (TimeLimitExceeded(), Cause.FAILED),
+        (DependencyDown(), Cause.UNAVAILABLE),
+    ],
+)
+def test_most_specific_class_decides(error, cause):
+    assert make_policy(pause_on=(OSError,), dead_letter_on=(FileNotFoundError,)).classify(error).cause is cause
+
+
+@pytest.mark.skipif(not hasattr(builtins, "ExceptionGroup"), reason="needs Python 3.11")
+def test_exception_group_has_the_cause_that_its_members_share():
+    classify, group = make_policy(pause_on=(OSError,)).classify, builtins.ExceptionGroup
+    assert classify(group("", [OSError(), group("", [OSError()])])).cause is Cause.UNAVAILABLE
+    assert classify(group("", [OSError(), ERROR])).cause is Cause.FAILED
+
+
+def test_pauses_between_attempts_count_nothing():
+    decisions = decide(make_policy(), [Cause.FAILED, *5 * [Cause.UNAVAILABLE], Cause.FAILED, Cause.FAILED])
+    assert [each.action.name for each in decisions] == ["RETRY", *5 * ["PAUSE"], "RETRY", "DEAD_LETTER"]
+    assert [each.delay for each in decisions] == [1, 1, 2, 4, 5, 5, 2, 0]
+
+
+@pytest.mark.parametrize(("max_pause", "last"), [(200, Action.DEAD_LETTER), (None, Action.PAUSE)])
+def test_pause_ends_at_max_pause(max_pause, last):
+    decisions = decide(make_policy(max_pause=max_pause), 3 * [Cause.UNAVAILABLE], step=100)
+    assert [each.action for each in decisions] == [Action.PAUSE, Action.PAUSE, last]
+
+
+@pytest.mark.parametrize("cause", [Cause.FAILED, Cause.UNAVAILABLE])
+def test_message_is_not_handled_after_it_expires(cause):
+    first, second = decide(make_policy(), [cause, cause], expires_in=1.5)
+    assert first.action is not Action.DEAD_LETTER
+    assert (second.action, second.is_final) == (Action.DEAD_LETTER, True)
+
+
+def test_expiry_does_not_discard_finished_work():
+    progress = Progress()
+    progress.sends = []
+    assert make_policy().decide(progress, Failure(Cause.UNAVAILABLE, ERROR), 0, -1).action is Action.PAUSE
+
+
+def test_jitter_only_lengthens_the_delay():
+    delays = {decide(make_policy(requeues=True), [Cause.FAILED])[0].delay for _ in range(200)}
+    assert len(delays) > 1
+    assert 1 <= min(delays) <= max(delays) <= 1.25
+
+
+def test_dead_letter_queue_of_a_service_bus_subscription_is_a_queue():
+    assert default_dead_letter_queue(jmsish.Queue("orders/Subscriptions/mail"), None) == jmsish.Queue("mail.dead")
+
+
+def grow(batch, seconds_per_message, commit_seconds):
+    for _ in range(12):
+        batch.adapt(batch.size, batch.size * seconds_per_message, commit_seconds, has_backlog=True)
+    return batch.size
+
+
+@pytest.mark.parametrize(
+    ("seconds_per_message", "commit_seconds", "size"),
+    [(1e-5, 0.02, MAX_AUTOMATIC_BATCH), (2**-8, 2**-6, 8), (0.05, 0.02, 1), (0.15, 10, 1)],
+)
+def test_automatic_batch_grows_only_for_fast_handlers(seconds_per_message, commit_seconds, size):
+    batch = BatchSizer(Flow(1, "auto", None), transacted=True, max_prefetch=None)
+    assert grow(batch, seconds_per_message, commit_seconds) == batch.prefetch == size
+    batch.reset()
+    assert batch.size == batch.prefetch == 1
+
+
+@pytest.mark.parametrize(("prefetch", "broker_limit", "expected"), [(5, None, 5), (None, 0, 0), (5, 0, 5)])
+def test_prefetch_follows_the_listener_and_then_the_broker(prefetch, broker_limit, expected):
+    batch = BatchSizer(Flow(1, "auto", prefetch), transacted=True, max_prefetch=broker_limit)
+    grow(batch, 1e-5, 0.02)
+    assert batch.prefetch == expected
