@@ -24,6 +24,7 @@ from jmsish.app.middleware import is_async
 from jmsish.app.routing import ListenerGroup, ListenerSettings, Route, Source, find_competitors, group_listeners
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.app.signals import StopSignals
+from jmsish.client.telemetry import resolve_telemetry
 from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 
 _log = logging.getLogger("jmsish.app")
@@ -233,6 +234,9 @@ class Worker(Listeners):
                 " and ".join(route.name for route in routes),
                 routes[0].settings.source.destination,
             )
+        telemetry = resolve_telemetry(self._settings.target.options.tracing)
+        if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
+            telemetry.on_worker(self)
         self._supervisor = _Supervisor(self._settings, groups, tuple(self._observers))
         self._supervisor.ready.set()
         return self._supervisor

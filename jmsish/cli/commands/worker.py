@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 import jmsish
 from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.http import add_http_argument, serve_http
 from jmsish.cli.output import log_to_stderr, mask_secrets
 from jmsish.cli.parsing import OneLineParser
 
@@ -23,6 +24,7 @@ examples:
   jmsish worker billing                     run the object named "worker" in billing.py
   jmsish worker shop.tasks:create_worker    call a function without arguments, and run what it returns
   jmsish worker billing billing:relay       also run an outbox relay
+  jmsish worker billing --http 0.0.0.0:8081 serve health probes and Prometheus metrics
 
 Modules are also searched for in the current directory. On SIGTERM or Ctrl-C, the running handlers finish and the
 command exits with status 0. A second signal ends it immediately, and the broker redelivers uncommitted messages.
@@ -35,6 +37,7 @@ def configure(parser: OneLineParser) -> None:
         "worker", metavar="MODULE[:NAME]", help="the module, and its variable or factory (default name: worker)"
     )
     parser.add_argument("relays", metavar="MODULE:NAME", nargs="*", help="outbox relays to run beside it")
+    add_http_argument(parser)
 
 
 def run(arguments: argparse.Namespace) -> int:
@@ -44,6 +47,7 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("only one worker can run: add the other listeners to it with worker.include()")
     main: Any = workers[0] if workers else targets[0]
     with log_to_stderr(None if logging.getLogger("jmsish").hasHandlers() else "info"), ExitStack() as stack:
+        stack.enter_context(serve_http(arguments.http, *([main] if workers else [])))
         for relay in targets:
             if relay is not main:
                 stack.enter_context(relay)
