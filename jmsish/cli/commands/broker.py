@@ -11,6 +11,7 @@ from jmsish.broker import BrokerConfig
 from jmsish.cli.commands.check_config import check
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner
+from jmsish.cli.http import add_http_argument, serve_http
 from jmsish.cli.output import log_to_stderr, print_error
 from jmsish.cli.parsing import OneLineParser, port
 from jmsish.cli.signals import handle_signals
@@ -22,6 +23,7 @@ examples:
   jmsish broker                                  listen on 127.0.0.1:5672
   jmsish broker --port 0                         pick a free port and print it
   jmsish broker --store data                     keep persistent messages in the directory "data"
+  jmsish broker --http 127.0.0.1:8082            serve health probes and Prometheus metrics
   jmsish broker --config broker.toml --host 0.0.0.0 --cert server.pem --key server.key
   jmsish broker --config broker.toml --check     validate the configuration and list all errors
   jmsish broker --check broker.toml --as alice --host 10.0.0.7
@@ -63,6 +65,7 @@ def configure(parser: OneLineParser) -> None:
     parser.add_argument("--config", metavar="FILE", help="TOML configuration file")
     parser.add_argument("--store", metavar="DIRECTORY", help="keep persistent messages here (default: memory only)")
     parser.add_argument("--name", metavar="NAME", help="name of the broker")
+    add_http_argument(parser)
     add_tls_arguments(parser)
     parser.optional_values = ("--check",)
     checking = parser.add_argument_group("checking a configuration")
@@ -106,7 +109,7 @@ def run(arguments: argparse.Namespace) -> int:
             print_error(f"persistent messages are stored in {broker.store}")
         elif not BrokerConfig.from_mapping(config).router.is_router:
             print_error("messages are kept in memory only and are lost on exit; --store DIRECTORY keeps them")
-        with GCTuner(broker._estimated_blocks) as tuner:
+        with serve_http(arguments.http, broker), GCTuner(broker._estimated_blocks) as tuner:
             while not signals.wait(CHECK_SECONDS):
                 tuner.check()
     return 0
