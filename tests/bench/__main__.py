@@ -1,6 +1,6 @@
 """Run one benchmark or, without arguments, all but `forwarding`, which has its own dependencies.
 
-`tests.bench.store` and `tests.bench.worker` run separately.
+The modules `relay`, `scrape`, `store` and `worker` run separately, as in `python -m tests.bench.store`.
 """
 
 import argparse

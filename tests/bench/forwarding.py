@@ -97,7 +97,7 @@ class Bench:
     def measure(self, contender, port):
         """Run once, and add the results to the contender."""
         # Messages before and after the measured ones keep the contender in its steady state at both marks.
-        first = 20 + 6 * contender.width
+        first = 20 + 8 * contender.width
         last = first + contender.count
         job = self.create_job(contender, port, last + 1 + 2 * contender.width, first, last)
         with self.start(job) as process:

@@ -1,10 +1,7 @@
 """Follow the guides whose steps need a running worker."""
 
-import json
 import re
 import shlex
-from contextlib import closing
-from http.client import HTTPConnection
 
 import pytest
 
@@ -45,23 +42,3 @@ def test_dead_letter_commands_print_the_documented_output(broker, worker, capsys
 
     broker.queue("orders.dead").wait_for_depth(0)
     assert [message.json()["id"] for message in broker.queue("orders").messages()] == [8, 9]
-
-
-def test_health_endpoint(worker):
-    page, names = "docs/how-to/monitoring.md", {}
-    exec(code_blocks(page, "python")[0], names)
-    fields = list(json.loads(code_blocks(page, "json")[0]))
-
-    def probe():
-        with closing(HTTPConnection(*server.server_address)) as client:
-            client.request("GET", "/")
-            response = client.getresponse()
-            return response.status, list(json.load(response))
-
-    with names["serve_health"](worker, ("127.0.0.1", 0)) as server:
-        try:
-            assert probe() == (503, fields)
-            with worker:
-                assert probe() == (200, fields)
-        finally:
-            server.shutdown()

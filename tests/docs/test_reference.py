@@ -26,7 +26,7 @@ def test_every_export_is_in_the_api_reference():
     assert set(jmsish.__all__) - set(re.findall(r":: jmsish\.(\w+)", API_PAGES)) == {"__version__"}
 
 
-@pytest.mark.parametrize("name", ["aio", "app", "broker", "embedded", "message", "options", "profiles", "types"])
+@pytest.mark.parametrize("name", "aio app broker contrib embedded message monitoring options profiles types".split())
 def test_every_public_class_is_in_the_api_reference(name):
     module = pkgutil.resolve_name(f"jmsish.{name}")
     classes = {export for export in module.__all__ if inspect.isclass(getattr(module, export))}
