@@ -5,12 +5,14 @@ from __future__ import annotations
 from jmsish.codec.encoder import NULL, encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.encoder import encode_body
-from jmsish.codec.message.sections import PROPERTIES, offset_after
+from jmsish.codec.message.sections import PROPERTIES, offset_after, section_at
 from jmsish.message import Message, TextMessage
 from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA, MESSAGE_TYPE
 from jmsish.types import Symbol
 
 _UTF8_TEXT = Symbol("text/plain; charset=utf-8")
+_BINARY_CODES = {0xA1: b"\xa0", 0xB1: b"\xb0"}
+"""The format codes of a string, and of the binary value that is otherwise encoded with the same bytes."""
 
 
 def with_data_body(payload: bytes) -> bytes:
@@ -26,8 +28,8 @@ def with_data_body(payload: bytes) -> bytes:
         return payload + (encode_body(DATA, b"") if is_bare else encode_described(AMQP_VALUE, NULL))
     if section != AMQP_VALUE or type_code not in (TextMessage.type_code, None):
         return payload
-    text = message.body()[1]
-    if type(text) is not str:
+    value = section_at(payload, message.body_offset())[1]
+    if payload[value] not in _BINARY_CODES:
         return payload
     properties = message.properties()
     content_type = properties[CONTENT_TYPE] = properties[CONTENT_TYPE] or _UTF8_TEXT
@@ -39,6 +41,7 @@ def with_data_body(payload: bytes) -> bytes:
             payload[: message.bare],
             encode_described(PROPERTIES, encode(properties)),
             payload[offset_after(payload, PROPERTIES, message.bare) : message.body_offset()],
-            encode_body(DATA, text.encode()),
+            encode_described(DATA, _BINARY_CODES[payload[value]]),
+            memoryview(payload)[value + 1 :],
         )
     )

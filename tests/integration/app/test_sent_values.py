@@ -11,7 +11,7 @@ from jmsish.codec.message import AMQP_VALUE, DATA, Header, ReceivedMessage, enco
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.message import message_from
 from jmsish.message.fields import MESSAGE_ID
-from jmsish.testing import VirtualClock
+from jmsish.testing import RouterNetwork, VirtualClock
 from jmsish.types import (
     Array,
     Char,
@@ -180,6 +180,18 @@ def test_a_long_time_to_live_arrives_in_full(round_trip, seconds):
     assert received.jms_expiration - received.jms_timestamp == round(seconds * 1000)
 
 
+def test_a_long_time_to_live_crosses_routers():
+    with RouterNetwork("INT.A-INT.B") as network:
+        with jmsish.connect(network.url("INT.A")) as near, jmsish.connect(network.url("INT.B")) as far:
+            consumer = far.create_session().create_consumer("q")
+            network.wait_for_address("q", at="INT.A")
+            producer = near.create_session().create_producer("q")
+            producer.send("x", time_to_live=90 * DAY, delivery_mode=jmsish.DeliveryMode.NON_PERSISTENT)
+            received = consumer.receive(timeout=10)
+    assert received.jms_expiration - received.jms_timestamp == 90 * DAY * 1000
+    assert received._source.header().ttl is None
+
+
 UNREADABLE = {
     "UUID keys": {UUID(int=number): 1 for number in range(300)},
     "nested float keys": [{"a": {number / 2: 1 for number in range(300)}}],
@@ -232,16 +244,16 @@ def test_a_delay_is_sent_without_the_other_jms_annotations():
         assert list(session.create_consumer("q").receive(timeout=10).annotations) == ["x-opt-delivery-time"]
 
 
-@pytest.mark.parametrize("annotated", [True, False])
+@pytest.mark.parametrize(("body", "annotated"), [("Zürich", True), ("Zürich" * 50, False)], ids=["short", "long"])
 @pytest.mark.parametrize("profile", ["servicebus", "rabbitmq"])
-def test_text_is_sent_as_data_where_other_clients_need_it(profile, annotated):
+def test_text_is_sent_as_data_where_other_clients_need_it(profile, body, annotated):
     with jmsish.EmbeddedBroker(profile=profile) as broker:
         queue = broker.declare_queue("q")
         with jmsish.JMSTemplate(broker.url, profile=profile, jms_annotations=annotated) as jms:
-            jms.send("q", "Zürich")
+            jms.send("q", body)
             jms.send("q", None)
         text, empty = queue.messages()
-    assert (text._source.body(), text.text) == ((DATA, "Zürich".encode()), "Zürich")
+    assert (text._source.body(), text.text) == ((DATA, body.encode()), body)
     assert empty._source.body() == (DATA, b"")
 
 
