@@ -182,7 +182,7 @@ def test_a_long_time_to_live_arrives_in_full(round_trip, seconds):
 
 def test_a_long_time_to_live_crosses_routers():
     with RouterNetwork("INT.A-INT.B") as network:
-        with jmsish.connect(network.url("INT.A")) as near, jmsish.connect(network.url("INT.B")) as far:
+        with jmsish.connect(network["INT.A"].url) as near, jmsish.connect(network["INT.B"].url) as far:
             consumer = far.create_session().create_consumer("q")
             network.wait_for_address("q", at="INT.A")
             producer = near.create_session().create_producer("q")

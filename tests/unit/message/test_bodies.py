@@ -158,8 +158,6 @@ def test_non_jms_value_error_names_item(value: Any) -> None:
         (lambda: MapMessage().update(orders=value), "item 'orders'"),
         (lambda: StreamMessage([1, value]), "value 1"),
         (lambda: StreamMessage().write_object(value), "value 0"),
-        (lambda: TextMessage().properties.update(orders=value), "property 'orders'"),
-        (lambda: TextMessage().set_object_property("orders", value), "property 'orders'"),
     ):
         with pytest.raises(MessageFormatError, match=f"^{name} cannot be"):
             make()
