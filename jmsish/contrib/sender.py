@@ -19,7 +19,7 @@ from operator import attrgetter
 from jmsish._api.arguments import to_destination
 from jmsish.app.settings import ConnectionSettings
 from jmsish.client.errors import is_unroutable
-from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
+from jmsish.codec import conditions
 from jmsish.contrib.rows import send_row
 from jmsish.contrib.storage import Row, describe_error
 from jmsish.errors import (
@@ -39,6 +39,8 @@ _log = logging.getLogger("jmsish.app")
 MISSING_GRACE = 3.0
 """Seconds for which a destination must stay missing or forbidden. A queue that changes nodes is briefly missing."""
 
+# These conditions blame the message, not the broker's state (AMQP 2.8.15).
+_INVALID_MESSAGE = (conditions.DECODE_ERROR, conditions.INVALID_FIELD, conditions.NOT_ALLOWED)
 _MAX_MISSING_DESTINATIONS = 1000
 _POLL_SECONDS = 0.1
 
@@ -147,18 +149,16 @@ class RowSender:
 
     def _is_permanent(self, row: Row, error: JMSError | ValueError) -> bool:
         """Return whether a row should be set aside. In case of doubt, it waits."""
-        if isinstance(error, (MessageFormatError, ValueError)):
+        if getattr(error, "condition", None) == conditions.MESSAGE_SIZE_EXCEEDED:
             return True
-        if error.condition == MESSAGE_SIZE_EXCEEDED:
-            return True
-        now = time.monotonic()
-        if error.scope == "connection" or not self.connection.is_connected:
+        if getattr(error, "scope", None) == "connection" or not self.connection.is_connected:
             self._missing.clear()
             self._refused = None
             return False
-        if isinstance(error, UnsupportedFeatureError):
+        if isinstance(error, (MessageFormatError, UnsupportedFeatureError, ValueError)):
             return True
-        if isinstance(error, (InvalidDestinationError, JMSSecurityError)):
+        now = time.monotonic()
+        if isinstance(error, (InvalidDestinationError, JMSSecurityError)) or error.condition in _INVALID_MESSAGE:
             return self._has_been_missing(row.destination, now)
         if self._refused is None or self._refused[0] != row.id:
             self._refused = row.id, now

@@ -28,6 +28,8 @@ _DEFAULTS = {
 class Settings(NamedTuple):
     url: str
     options: Mapping[str, Any]
+    client_id: str | None
+    """Only for the worker, because a broker allows one connection per client ID."""
     database: str
     inbox_retention: float
     relay: Mapping[str, Any]
@@ -45,9 +47,13 @@ def read_settings() -> Settings:
     url, options, database, retention, relay = ({**_DEFAULTS, **given}[key] for key in _DEFAULTS)
     if database not in settings.DATABASES:
         raise ImproperlyConfigured(f'JMSISH["DATABASE"] is {database!r}, which is not in DATABASES')
+    if not settings.DATABASES[database].get("AUTOCOMMIT", True):  # atomic() would never commit
+        raise ImproperlyConfigured(f"the outbox needs AUTOCOMMIT, Django's default, in database {database!r}")
     try:
+        options = dict(options)
+        client_id = options.pop("client_id", None)
         retention = to_positive_seconds(retention, "INBOX_RETENTION")
-        return Settings(url, options, database, retention, dict(relay), JMSTemplate(url, **options))
+        return Settings(url, options, client_id, database, retention, dict(relay), JMSTemplate(url, **options))
     except (TypeError, ValueError) as error:
         raise ImproperlyConfigured(f"invalid JMSISH setting: {error}") from None
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any
 
@@ -18,10 +20,25 @@ _CONNECTION_ERRORS: tuple[type[Exception], ...] = (OperationalError, InterfaceEr
 
 # The number of connections to each database that the current attempt has had.
 _opened: ContextVar[Counter[str] | None] = ContextVar("jmsish_django_opened", default=None)
+_thread = threading.local()
+
+
+class _ConnectionCloser:
+    """Closes a thread's persistent connections when it ends. Otherwise a test database cannot be dropped."""
+
+    def __init__(self) -> None:
+        self._connections = connections.all()
+
+    def __del__(self) -> None:
+        for each in self._connections:
+            with suppress(Exception):  # Django refuses if this runs in another thread, as it does after a fork
+                each.close()
 
 
 def manage_connections(context: ListenerContext, call_next: Callable[[], object]) -> object:
     """Close stale connections around a handler, and pause the worker if a database is down."""
+    if not hasattr(_thread, "closer"):
+        _thread.closer = _ConnectionCloser()
     reset_queries()
     close_old_connections()
     opened = Counter(each.alias for each in connections.all(initialized_only=True) if each.connection is not None)
@@ -30,7 +47,7 @@ def manage_connections(context: ListenerContext, call_next: Callable[[], object]
         return call_next()
     except Exception as error:
         if (cause := _find_connection_error(error)) is not None and _has_lost_connection(opened):
-            raise database_down(cause) from error
+            raise database_down(cause) from cause
         raise
     finally:
         _opened.reset(token)

@@ -26,7 +26,7 @@ def create_worker(*app_labels: str, **options: Any) -> Worker:
         LookupError: An application is not installed, or was named but has no listeners.
     """
     settings = read_settings()
-    worker = Worker(settings.url, **{**settings.options, **options})
+    worker = Worker(settings.url, **{"client_id": settings.client_id, **settings.options, **options})
     worker.middleware(manage_connections)
     found: dict[int, Listeners] = {}  # by identity: one module may import another's listeners
     for app in map(apps.get_app_config, app_labels) if app_labels else apps.get_app_configs():

@@ -1,5 +1,6 @@
 """How the relay reads the refusals of real brokers."""
 
+import signal
 import time
 from contextlib import closing
 
@@ -66,6 +67,22 @@ def test_message_arrives_as_stored_and_an_expired_one_does_not(server, project, 
     assert (message.json(), message.jms_message_id, message.jms_type) == ({"id": 7}, "ID:order-7", "placed")
     assert (message.jms_reply_to, message.properties["n"]) == (queue, 1)
     assert message.jms_delivery_mode == jmsish.DeliveryMode.PERSISTENT
+
+
+@on_brokers("artemis", "rabbitmq:quorum")
+def test_late_confirmation_is_reported_and_causes_no_second_copy(server, project, queue):
+    project.send(queue, "first")
+    with project.relay(server.url, timeout=0.3, connect_timeout=TIMEOUT, request_timeout=TIMEOUT) as running:
+        wait_until(lambda: project.waiting == 0, "the first row to be sent")
+        server.send_signal(signal.SIGSTOP)
+        try:
+            project.send(queue, "late")
+            wait_until(lambda: "has not confirmed" in (running.health.problem or ""), "the problem to be reported")
+            wait_until(lambda: (running.health.oldest_age or 0) > 1, "several timeouts to pass")
+        finally:
+            server.send_signal(signal.SIGCONT)
+        wait_until(lambda: running.health and project.waiting == 0, "the relay to resume")
+    assert drain_queue(server.url, queue, 2) == ["first", "late"]
 
 
 @on_brokers("rabbitmq:quorum")

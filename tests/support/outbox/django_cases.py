@@ -101,6 +101,30 @@ def test_template_follows_the_setting(broker, settings):
         assert (take_bodies(broker.url, "a"), take_bodies(other.url, "a")) == (["first"], ["second"])
 
 
+def test_client_id_is_only_for_the_worker(broker, settings):
+    settings.JMSISH = {"URL": broker.url, "OPTIONS": {"client_id": "shop"}}
+    with create_worker(), outbox.relay() as relay:
+        template.send("a", "sent")
+        assert relay.health
+        with pytest.raises(jmsish.InvalidClientIDError):
+            jmsish.connect(broker.url, client_id="shop")
+
+
+def test_worker_closes_its_connections_when_it_stops(project, broker):
+    worker, used = project.worker(broker.url), []
+    worker.listener("orders")(lambda message: used.append(connection.cursor().db))
+    publish(broker, "orders", "a")
+    run_until(worker, 1)
+    wait_for(lambda: used[0].connection is None)
+
+
+def test_database_without_autocommit_is_refused(settings, monkeypatch):
+    with monkeypatch.context() as patch, pytest.raises(CommandError, match="AUTOCOMMIT"):
+        patch.setitem(settings.DATABASES["default"], "AUTOCOMMIT", False)
+        settings.JMSISH = {"URL": "vm://a"}
+        call_command("check")
+
+
 def test_migrations_match_the_models():
     call_command("makemigrations", "--check", "--dry-run")
 
