@@ -33,6 +33,7 @@ examples:
 
 Queues are ordered by traffic and then by depth. OLDEST is how long the oldest message has been on the queue.
 If the output is not a terminal, the command measures rates for one interval, prints one snapshot and exits.
+Each update reads every queue, so raise --interval on a broker with thousands of them.
 It needs the `cli` extra, and permission to use the broker's management node.
 """
 MIN_INTERVAL = 0.1

@@ -12,7 +12,7 @@ from jmsish.cli.output import printable
 from jmsish.cli.top.readings import QueueActivity, Reading, busiest_queues, sync_seconds
 
 _COLUMNS = {"DEPTH": 7, "DELAYED": 7, "IN/s": 7, "OUT/s": 7, "CONSUMERS": 9, "OLDEST": 7}
-"""The width of each column after the name."""
+"""The width of each column after the name, without the space before it."""
 _OTHER_LINES = 8
 """The lines of the screen that are not queues."""
 _BAR_WIDTH = 20
@@ -80,11 +80,11 @@ def _line(*parts: str | tuple[str, str]) -> Text:
 
 
 def _table(queues: list[QueueActivity], width: int, *, is_stale: bool) -> Table:
-    table = Table(box=None, padding=(0, 0, 0, 1), pad_edge=False, header_style="reverse", row_styles=["dim"] * is_stale)
+    table = Table(box=None, padding=0, header_style="reverse", row_styles=["dim"] * is_stale)
     name_width = max(width - sum(_COLUMNS.values()) - len(_COLUMNS), 8)
     table.add_column("QUEUE", width=name_width, no_wrap=True)
     for title, column_width in _COLUMNS.items():
-        table.add_column(title, width=column_width, justify="right", no_wrap=True)
+        table.add_column(title, width=column_width + 1, justify="right", no_wrap=True)
     for queue in queues:
         is_unattended = not queue.consumers and queue.depth > (queue.delayed or 0)
         table.add_row(

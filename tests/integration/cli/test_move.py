@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 import jmsish
+from jmsish.codec.message import AMQP_VALUE, encode_message
 from tests.support.cli.commands import Run, RunFailing, bodies, dead_letter
 from tests.support.jms.foreign import ForeignClient
 
@@ -226,3 +227,13 @@ def test_move_works_without_permission_to_manage(run):
     with jmsish.EmbeddedBroker(config=config) as broker:
         run("send", broker.url, "q", "-m", "a")
         assert run("move", broker.url, "q", "r") == "1 to queue://r\n"
+
+
+def test_extra_routing_keys_are_dropped(broker, run):
+    broker.declare_queue("r")
+    with ForeignClient(SimpleNamespace(listener=broker.listen())) as client:
+        client.put("q", encode_message(annotations={"x-cc": ["audit"], "x-opt-kept": 1}, body=(AMQP_VALUE, "a")))
+    run("move", broker.url, "q", "r")
+    (message,) = broker.queue("r").messages()
+    assert "x-cc" not in message.annotations
+    assert message.annotations["x-opt-kept"] == 1
