@@ -25,7 +25,7 @@ from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.app.signals import StopSignals
 from jmsish.contrib.sender import Progress, RowSender
 from jmsish.contrib.storage import Backlog, Storage, describe_error, now_milliseconds
-from jmsish.errors import IllegalStateError, JMSError, JMSSecurityError
+from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError, JMSSecurityError
 from jmsish.sync.concurrency import Event, Task
 
 _log = logging.getLogger("jmsish.app")
@@ -264,7 +264,10 @@ class _RelayLoop:
         """Do whatever is due, and return whether there may be more to do."""
         self._record_progress()  # left over if the database failed after a send
         self._count_backlog()
-        self._sender.connection.get()  # before the lease, so that a relay without a broker leaves it to the others
+        # Connect before renewing the lease, so that a relay without a broker leaves it to the others.
+        self._sender.connection.get()
+        if not self._sender.connection.is_connected:  # a failover URL reconnects in the background
+            raise ConnectionLostError("reconnecting to the broker")
         self._renew_lease()
         if not self.started.is_set():
             self.problem = None
@@ -295,7 +298,8 @@ class _RelayLoop:
         try:
             self._record_progress()
             self._count_backlog()
-            self._renew_lease()
+            if self._sender.connection.is_connected:
+                self._renew_lease()
         except Exception:  # giving up the wait would send a second copy
             with suppress(Exception):
                 self._storage.disconnect()

@@ -107,7 +107,8 @@ def send_row(producer: MessageProducer, row: Row, on_completion: CompletionListe
         message = message_from(source)
     else:
         message = TextMessage(body.decode() if type(body) is bytes else body)
-        message._content_type, jms_type, message._properties = head.text  # validated when the row was created
+        message._content_type, jms_type, properties = head.text  # validated when the row was created
+        message._properties.update(properties)
         if jms_type is not None:
             message.jms_type = jms_type
     delay = head.delivery_time and head.delivery_time - now_milliseconds()

@@ -90,7 +90,7 @@ class RowSender:
         for row in rows:
             try:
                 self._send_confirmed(row)
-            except (JMSError, ValueError) as error:
+            except (JMSError, TypeError, ValueError) as error:
                 if not self._is_permanent(row, error):
                     raise
                 progress.unsendable.append((row, describe_error(error)))
@@ -110,7 +110,7 @@ class RowSender:
                     producer = pooled.producer(to_destination(destination))
                     for row in group:
                         send_row(producer, row)
-        except (JMSError, ValueError) as error:
+        except (JMSError, TypeError, ValueError) as error:
             if failed := self._sessions.pop(True, None):
                 failed.close()
             self._unbatched_through = rows[-1].id
@@ -122,7 +122,7 @@ class RowSender:
         return True
 
     def _send_confirmed(self, row: Row) -> None:
-        """Send a row and wait for as long as the link lives: after a timeout, each retry would add a copy."""
+        """Send a row and wait for as long as the connection lives: after a timeout, each retry would add a copy."""
         destination = to_destination(row.destination)
         producer = self._session(transacted=False).producer(destination)
         outcome: Future[BaseException | None] = Future()
@@ -147,7 +147,7 @@ class RowSender:
             pooled = self._sessions[transacted] = CachingSession(self.connection.get().create_session(transacted))
         return pooled
 
-    def _is_permanent(self, row: Row, error: JMSError | ValueError) -> bool:
+    def _is_permanent(self, row: Row, error: JMSError | TypeError | ValueError) -> bool:
         """Return whether a row should be set aside. In case of doubt, it waits."""
         if getattr(error, "condition", None) == conditions.MESSAGE_SIZE_EXCEEDED:
             return True
@@ -155,7 +155,7 @@ class RowSender:
             self._missing.clear()
             self._refused = None
             return False
-        if isinstance(error, (MessageFormatError, UnsupportedFeatureError, ValueError)):
+        if isinstance(error, (MessageFormatError, UnsupportedFeatureError, TypeError, ValueError)):
             return True
         now = time.monotonic()
         if isinstance(error, (InvalidDestinationError, JMSSecurityError)) or error.condition in _INVALID_MESSAGE:

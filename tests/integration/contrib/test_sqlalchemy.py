@@ -1,6 +1,7 @@
 """The SQLAlchemy outbox and inbox on SQLite."""
 
 import asyncio
+import random
 import sqlite3
 import time
 import uuid
@@ -16,7 +17,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 import jmsish
 import jmsish.aio
 from jmsish.contrib import rows
-from jmsish.contrib.sqlalchemy import Outbox
+from jmsish.contrib.sqlalchemy import Outbox, metadata
 from tests.support.app import take, take_bodies, wait_for
 from tests.support.outbox.inbox_scenarios import InboxScenarios, create_billing, publish, run_until
 from tests.support.outbox.projects import SQLAlchemyProject
@@ -125,6 +126,33 @@ def test_invalid_send_fails_at_the_call(project, options, error):
     with project.transaction() as send, pytest.raises(error):
         send("orders", "a", **options)
     assert project.waiting == 0
+
+
+def test_damaged_rows_never_stop_the_relay(project, broker):
+    choices, damaged = random.Random(1), []
+    options = {"type": "t", "properties": {"a": 1}, "time_to_live": 1000, "delivery_delay": 0.001}
+    for number in range(60):
+        row = rows.create_row("other", ..., {"id": 7}, options | ({"reply_to": "r"} if number % 2 else {}))
+        data = bytearray(row["message"])
+        data[choices.randrange(len(data))] = choices.choice(b"\x00\x40\x41\x45\x53\xa0\xa1\xa3\xc0\xff")
+        damaged.append(row | {"message": bytes(data[: choices.choice([None, None, choices.randrange(len(data))])])})
+    with project.engine.begin() as connection:
+        connection.execute(metadata.tables["jmsish_outbox"].insert(), damaged)
+    project.send("orders", "intact")
+    with project.engine.connect() as connection:  # the relay reuses this connection
+        connection.exec_driver_sql("PRAGMA synchronous = OFF")
+    with project.relay(broker.url):
+        assert take_bodies(broker.url, "orders") == ["intact"]
+    assert project.errors
+
+
+def test_relay_that_loses_its_broker_leaves_the_lease_to_another(project, broker):
+    with jmsish.EmbeddedBroker() as lost, project.relay(f"failover:({lost.url})", lease=0.2) as first:
+        with project.relay(broker.url, lease=0.2) as second:
+            lost.stop()
+            wait_for(lambda: second.health.active and first.health.problem)
+            project.send("orders", "a")
+            assert take_bodies(broker.url, "orders") == ["a"]
 
 
 def test_temporary_destination_is_refused(project):
