@@ -322,6 +322,7 @@ class Message:
         Raises:
             MessageFormatError: The body is not JSON, does not match ``type``, or expands beyond ``max_bytes``.
             ImportError: pydantic is required but not installed.
+            TypeError: No JSON can be decoded as ``type``, as with a ``pydantic.v1`` model.
         """
         body = self.body
         if isinstance(body, bytes):

@@ -197,16 +197,19 @@ class _Layout:
         if self._is_root:
             data = {"root": data}
         is_comparable = isinstance(data, dict) and not self._has_serializer
+        is_model = hasattr(value, "model_dump")
+        # Reading a model's attribute would warn if the field is deprecated.
+        values = value.__dict__ if is_model else {each.name: getattr(value, each.name, None) for each in self._fields}
         for field in self._fields:
             item_data = _UNKNOWN
             if is_comparable and field.name not in self._serialized:
                 item_data = data.get(field.written, _UNKNOWN)
-                if item_data is _UNKNOWN and hasattr(value, "model_dump") and hasattr(value, field.name):
+                if item_data is _UNKNOWN and is_model and field.name in values:
                     raise ValueError(
                         f"{self._name}.{field.name} would be left out, because the enclosing field is declared with a "
                         f"base class: declare {self._name} there, or convert the value"
                     )
-            self._compare_item(getattr(value, field.name, None), item_data, secrets)
+            self._compare_item(values.get(field.name), item_data, secrets)
         for key, item in (getattr(value, "__pydantic_extra__", None) or {}).items():
             self._compare_item(item, data.get(key, _UNKNOWN) if is_comparable else _UNKNOWN, secrets)
         if is_comparable:
@@ -238,6 +241,8 @@ class _Layout:
             secrets.append(value)
         elif (layout := self._nested_layout(value.__class__)) is not None:
             layout.compare(value, data, secrets)
+        elif dataclasses.is_dataclass(value) and not isinstance(value, type):
+            self._compare_item([getattr(value, field.name) for field in dataclasses.fields(value)], _UNKNOWN, secrets)
 
     def _nested_layout(self, cls: type) -> _Layout | None:
         """Return the layout of a field's value. A plain dataclass takes its aliases from the enclosing class."""
@@ -249,9 +254,11 @@ class _Layout:
     def check_fields(self, value: Any, data: dict[str, Any]) -> None:
         """Raise ValueError if a field was written in full, but would be read as another value."""
         for field in self._ignored:
-            default = field.node["schema"].get("default", _UNKNOWN)
-            if field.written in data and default is not _UNKNOWN and getattr(value, field.name) != default:
-                raise ValueError(f"{self._name}.{field.name} has init=False, so it would arrive as its default")
+            if field.written in data and getattr(value, field.name) != _constant_default(field):
+                raise ValueError(
+                    f"{self._name}.{field.name} has init=False, so the receiver would ignore its value: remove "
+                    "init=False or send a dict"
+                )
         for check in self._union_checks:
             name, key = check.field.name, check.field.written
             if key in data and check.changes(getattr(value, name), data[key]):
@@ -277,6 +284,12 @@ def _layout_of(cls: type) -> _Layout | None:
 def _node_of(cls: type, schema: Schema) -> Node | None:
     nodes = schema.nodes(schema.root)
     return next((each for each in nodes if each["type"] in OBJECTS and each.get("cls") is cls), None)
+
+
+def _constant_default(field: Field) -> Any:
+    node = field.node["schema"]
+    factory = node.get("default_factory")
+    return factory() if factory in (list, dict, set) else node.get("default", _UNKNOWN)
 
 
 def _root_field(node: Node) -> Field:

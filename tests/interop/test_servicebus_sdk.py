@@ -53,6 +53,14 @@ def test_send_receive_and_complete(sdk, client, broker):
     assert broker.queue("orders").depth == 0
 
 
+def test_text_from_jmsish_has_a_data_body(client, connection_string):
+    """The Java and .NET SDKs can read only this body type in the ordinary way."""
+    fill(connection_string, jmsish.Queue("orders"), ["Zürich"])
+    with client.get_queue_receiver("orders") as receiver:
+        message = receive(receiver)
+        assert (message.body_type.value, b"".join(message.body)) == ("data", "Zürich".encode())
+
+
 def test_multi_frame_messages(sdk, client):
     bodies = [letter * 200_000 for letter in "ab"]
     with client.get_queue_sender("orders") as sender:

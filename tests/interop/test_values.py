@@ -54,6 +54,11 @@ def test_text_arrives_without_jms_annotations(server, queue):
     assert not [name for name in received.annotations if name.startswith("x-opt-jms")]
 
 
+@on_brokers(*BROKERS)
+def test_a_message_without_a_body_arrives_as_one(connection, queue):
+    assert type(round_trip(connection, queue, None)) is jmsish.Message
+
+
 @on_brokers(*BROKERS[:3])
 def test_a_pipelined_transaction_keeps_its_order(server, queue):
     bodies = [f"m{number}" for number in range(10)]

@@ -14,7 +14,7 @@ from decimal import Decimal
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, NewType
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pydantic
 import pytest
@@ -209,6 +209,16 @@ class Counter:
     count: int = dataclasses.field(init=False, default=0)
 
 
+@dataclass
+class Event:
+    id: UUID = dataclasses.field(init=False, default_factory=uuid4)
+
+
+@dataclass
+class Unsupported:
+    action: "Undefined"  # noqa: F821
+
+
 def counted():
     counter = Counter()
     counter.count = 5
@@ -230,6 +240,8 @@ REFUSED = {
     "union of models": (holder(Cat | Dog)(value=Dog()), "Holder.value"),
     "colliding keys": (Login({1: "a", "1": "b"}), "keys"),
     "init=False": (counted(), "init=False"),
+    "generated init=False": (Event(), "init=False"),
+    "secret in an undecodable class": (holder(Any)(value=Unsupported(SECRET)), "masked"),
     "binary data": (Login(b"\xff"), "UTF-8"),
     "surrogate": ("\ud800", "surrogate"),
 }
@@ -271,9 +283,17 @@ class Square(BaseModel):
         return self.side**2
 
 
-@dataclass
-class Unsupported:
-    action: "Undefined"  # noqa: F821
+class Reshaped(BaseModel):
+    cents: int
+    old: int = Field(0, deprecated=True)
+
+    @pydantic.model_validator(mode="after")
+    def check(self):
+        return self
+
+    @pydantic.model_serializer
+    def reshape(self):
+        return {"amount": self.cents / 100}
 
 
 @dataclass
@@ -291,6 +311,7 @@ NOON = datetime(2030, 1, 2, 12, tzinfo=timezone.utc)
     [
         (Revealed(token="abc"), '{"token":"abc","note":"*"}'),
         (Compact(pet=Cat()), '{"pet":{}}'),
+        (Reshaped(cents=150), '{"amount":1.5}'),
         (Square(side=2), '{"side":2,"area":4}'),
         (Unsupported(1), '{"action":1}'),
         (Stamped(NOON, ("a",), UUID(int=0)), f'{{"at":"2030-01-02T12:00:00+00:00","tags":["a"],"id":"{UUID(int=0)}"}}'),
