@@ -27,7 +27,8 @@ def test_demo_keeps_order_and_delivery_counts(server, engine, monkeypatch):
 
 @pytest.mark.slow
 @on_brokers("classic")
-def test_demo_loses_nothing(server):
+@pytest.mark.parametrize("arguments", [[], ["--limit", "100"]], ids=["all", "limit"])
+def test_demo_loses_nothing(server, arguments):
     """Order is not checked, because the demo has two consumers and Classic does not move messages between them."""
-    summary = run_demo(server)
+    summary = run_demo(server, *arguments)
     assert summary["lost"] == summary["doubled"] == summary["left_over"] == 0

@@ -37,6 +37,7 @@ class OrderTracker:
     wrong_count: int = 0
     failures: dict[int, int] = field(default_factory=dict)
     """The number of rollbacks of each order."""
+    finished: set[int] = field(default_factory=set)
     cut_orders: list[int] = field(default_factory=list)
     """The orders during which the connection was cut."""
     notes: list[str] = field(default_factory=list)
@@ -47,7 +48,8 @@ class OrderTracker:
 
     @property
     def done(self) -> bool:
-        return self.next_order > self.total
+        """Whether every order is finished. A broker that reorders can deliver the last one early."""
+        return len(self.finished) >= self.total
 
     def attempt_of(self, number: int) -> int:
         """Return the number of the order's current attempt, counted from 1."""
@@ -60,7 +62,7 @@ class OrderTracker:
             self.redelivered += 1
         if number != self.next_order:
             self.out_of_order += 1
-            self.add_note(f"received order {number} but expected order {self.next_order}{self._delivery_limit_hint()}")
+            self.add_note(f"received order {number} but expected order {self.next_order}")
         # Each connection failure may have raised the count of the later orders, which could have been prefetched.
         tolerance = sum(number > cut for cut in self.cut_orders)
         if not failures + 1 <= count <= failures + 1 + tolerance or redelivered != (count > 1):
@@ -69,11 +71,13 @@ class OrderTracker:
                 f"order {number} has delivery count {count}, redelivered={redelivered}, after {failures} attempts"
             )
 
-    def _delivery_limit_hint(self) -> str:
-        failures = self.failures.get(self.next_order, 0)
-        if self.broker_dead_letters or not failures:
-            return ""
-        return f", which was rolled back {failures} times; the broker's delivery limit may be below --max-attempts"
+    def delivery_limit_hint(self) -> tuple[str, ...]:
+        """Explain the first order that never returned after a rollback, if there is one."""
+        vanished = sorted(self.failures.keys() - self.finished)
+        if self.broker_dead_letters or not vanished:
+            return ()
+        text = f"order {vanished[0]} did not return after {self.failures[vanished[0]]} rollbacks"
+        return (f"{text}; the broker's delivery limit may be below --max-attempts",)
 
     def rolled_back(self, number: int) -> None:
         """Record a rollback, whether by the worker or by the broker after a connection failure."""
@@ -96,6 +100,7 @@ class OrderTracker:
         self._finish(number)
 
     def _finish(self, number: int) -> None:
+        self.finished.add(number)
         # Never move backwards, or one reordering would be reported again for every later order.
         self.next_order = max(self.next_order, number + 1)
 
@@ -209,7 +214,7 @@ def compare(
         connections_cut=tracker.connections_cut,
         total=len(orders),
         strict_counts=strict_counts,
-        notes=tuple(tracker.notes),
+        notes=(*tracker.delivery_limit_hint(), *tracker.notes),
     )
 
 

@@ -16,6 +16,8 @@ from jmsish.cli.demo.plan import Plan
 from jmsish.errors import JMSError
 
 CONSUMERS = ("A", "B")
+STALLED_POLLS = 3
+"""Empty receives after which the worker stops alternating, and reads whichever consumer has orders."""
 
 
 @dataclass(frozen=True)
@@ -135,17 +137,22 @@ class Worker:
 
     def workflow(self) -> Workflow:
         yield Open(CONSUMERS)
-        received_count = empty_polls = 0
+        turn = empty_polls = 0
+        alternates = True
         while not self.tracker.done:
-            name = CONSUMERS[received_count % len(CONSUMERS)]
+            name = CONSUMERS[turn % len(CONSUMERS)]
             received = yield Receive(name)
             if received is None:
                 empty_polls += 1
                 if not self.keep_waiting(empty_polls):
                     return
+                # ActiveMQ Classic keeps an order for the consumer that it chose, which may be the other one.
+                is_stalled = empty_polls >= STALLED_POLLS and self.tracker.sent > len(self.tracker.finished)
+                if is_stalled or not alternates:
+                    turn, alternates = turn + 1, False
                 continue
             empty_polls = 0
-            received_count += 1
+            turn += alternates
             yield from self.process(name, received)
             self.on_progress(self.tracker)
 
@@ -203,7 +210,7 @@ class Worker:
         empty_polls = 0
         while self.keep_waiting(empty_polls):
             first = yield Peek()
-            if first == self.tracker.next_order:
+            if first is not None and first <= self.tracker.next_order:
                 return
             empty_polls += 1
 

@@ -100,6 +100,18 @@ def test_lenient_audit_tolerates_wrong_counts() -> None:
     assert audit.passed and ("wrong delivery count", "2", "broker-specific") in table_rows(audit)
 
 
+def test_run_continues_after_the_last_order_overtakes_another():
+    tracker = OrderTracker(2, 3, broker_dead_letters=False)
+    tracker.rolled_back(1)
+    tracker.delivered(2, 1, False)
+    tracker.committed(2)
+    assert not tracker.done
+    assert "order 1 did not return after 1 rollbacks; the broker's delivery limit" in tracker.delivery_limit_hint()[0]
+    tracker.committed(1)
+    assert tracker.done
+    assert tracker.delivery_limit_hint() == ()
+
+
 def test_inversions() -> None:
     assert count_inversions([1, 2, 2, 5]) == 0
     assert count_inversions([1, 5, 2, 3, 6]) == 2

@@ -28,10 +28,10 @@ REDELIVERY = ("redelivery-", "commit-", "rollback-", "recover-")
 SUBSCRIPTIONS = ("topic-", "selector-topic")
 
 
-def run_demo(server: Server) -> dict[str, Any]:
+def run_demo(server: Server, *arguments: str) -> dict[str, Any]:
     """Run `jmsish demo --url`, assert that it accounts for every message, and return its summary."""
     command = [sys.executable, "-m", "jmsish", "demo", str(ROOT / "examples/data/orders.csv"), "--url", server.url]
-    process = subprocess.run(command, capture_output=True, text=True, timeout=250, cwd=ROOT)
+    process = subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=250, cwd=ROOT)
     output = process.stdout[-3000:] + process.stderr[-2000:]
     assert process.stdout, output
     summary = json.loads(process.stdout.splitlines()[-1])
