@@ -6,7 +6,7 @@
     print(card.passed, card.failed, card.not_supported)
 
 `jmsish check URL` runs them from the command line. `scorecard` runs the scenarios, `registry` lists them and `stage`
-is their fixture, which also defines the notation ``"m1*2 none"``. The other modules hold the scenarios, by subject.
+is their fixture, which also defines the notation ``"m1[R2] none"``. The other modules hold the scenarios, by subject.
 """
 
 from jmsish.conformance.registry import Scenario

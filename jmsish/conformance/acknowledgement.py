@@ -1,6 +1,6 @@
 """Scenarios for acknowledge modes and `recover`.
 
-In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+In a script such as ``"m1[R2] none"``, ``m1`` is an expected body, ``[R2]`` its delivery count, and ``none`` no message.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def recover_keeps_order(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1 m2")
     session.recover()
-    stage.expect(consumer, "m1*2 m2*2 m3 m4 m5")[-1].acknowledge()
+    stage.expect(consumer, "m1[R2] m2[R2] m3 m4 m5")[-1].acknowledge()
     stage.expect_queue("")
 
 
@@ -31,7 +31,7 @@ def recover_unacknowledged_only(stage: Stage) -> None:
     stage.expect(consumer, "m1 m2 m3")[1].acknowledge()
     stage.expect(consumer, "m4")
     session.recover()
-    stage.expect(consumer, "m4*2 none")
+    stage.expect(consumer, "m4[R2] none")
 
 
 @scenario("recover-055", "one acknowledge covers all consumers of the session")
@@ -54,7 +54,7 @@ def recover_all(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, numbered(20))
     session.recover()
-    stage.expect(consumer, " ".join(f"{word}*2" for word in numbered(20).split()))[-1].acknowledge()
+    stage.expect(consumer, " ".join(f"{word}[R2]" for word in numbered(20).split()))[-1].acknowledge()
     stage.expect_queue("")
 
 
@@ -66,7 +66,7 @@ def recover_after_acknowledge(stage: Stage) -> None:
     stage.expect(consumer, "m0")[0].acknowledge()
     stage.expect(consumer, "m1 m2")
     session.recover()
-    stage.expect(consumer, "m1*2 m2*2 m3")[-1].acknowledge()
+    stage.expect(consumer, "m1[R2] m2[R2] m3")[-1].acknowledge()
     stage.expect_queue("")
 
 
@@ -105,7 +105,7 @@ def client_redelivers(stage: Stage) -> None:
     stage.send("m1 m2")
     stage.expect(session.create_consumer(stage.queue()), "m1")
     session.close()
-    stage.expect_queue("m1*2 m2")
+    stage.expect_queue("m1[R2] m2")
 
 
 @scenario("acknowledge-004", "INDIVIDUAL: messages are acknowledged separately, in any order")
@@ -115,7 +115,7 @@ def individual(stage: Stage) -> None:
     messages = stage.expect(session.create_consumer(stage.queue()), "m1 m2 m3")
     messages[1].acknowledge()
     session.close()
-    stage.expect_queue("m1*2 m3*2")
+    stage.expect_queue("m1[R2] m3[R2]")
 
 
 @scenario("acknowledge-005", "NONE: a message is removed when it is dispatched")

@@ -1,6 +1,6 @@
 """Scenarios for closing consumers, sessions and connections.
 
-In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+In a script such as ``"m1[R2] none"``, ``m1`` is an expected body, ``[R2]`` its delivery count, and ``none`` no message.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ def recover_and_close_count(stage: Stage) -> None:
     session = stage.session(CLIENT)
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
-    for script in ("m1", "m1*2"):
+    for script in ("m1", "m1[R2]"):
         stage.expect(consumer, script)
         session.recover()
-    stage.expect(consumer, "m1*3")
+    stage.expect(consumer, "m1[R3]")
     session.close()
-    stage.expect_queue("m1*4")
+    stage.expect_queue("m1[R4]")
 
 
 @scenario("closing-085", "messages can be acknowledged after their consumer closes")
@@ -77,7 +77,7 @@ def close_rolls_back(stage: Stage) -> None:
     stage.send(numbered(5))
     stage.expect(session.create_consumer(stage.queue()), "m1 m2")
     session.close()
-    stage.expect_queue("m1*2 m2*2 m3 m4 m5")
+    stage.expect_queue("m1[R2] m2[R2] m3 m4 m5")
 
 
 @scenario("closing-091", "closing a connection requeues only the unread message")
@@ -100,7 +100,7 @@ def sessions_are_independent(stage: Stage) -> None:
     one.close()
     two.commit()
     two.close()
-    stage.expect_queue("m1*2")
+    stage.expect_queue("m1[R2]")
 
 
 @scenario("closing-096", "a waiting consumer receives the messages of a closed session")
@@ -110,7 +110,7 @@ def waiting_consumer_takes_over(stage: Stage) -> None:
     stage.expect(session.create_consumer(stage.queue()), "m1")
     waiting = stage.connect().create_session().create_consumer(stage.queue())
     session.close()
-    stage.expect(waiting, "m1*2")
+    stage.expect(waiting, "m1[R2]")
 
 
 @scenario("closing-098", "closing a consumer with a selector requeues its prefetched messages", SELECTORS)

@@ -1,6 +1,6 @@
 """Scenarios for delivery counts and ordering after commit and rollback.
 
-In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+In a script such as ``"m1[R2] none"``, ``m1`` is an expected body, ``[R2]`` its delivery count, and ``none`` no message.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def rollback_full_prefetch(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue(), prefetch=2)
     stage.expect(consumer, "m1 m2")
     session.rollback()
-    stage.expect(consumer, "m1*2 m2*2")
+    stage.expect(consumer, "m1[R2] m2[R2]")
     session.commit()
     stage.expect(consumer, "m3 none")
     session.commit()
@@ -62,7 +62,7 @@ def acknowledge_ignored(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1")[0].acknowledge()
     session.rollback()
-    stage.expect(consumer, "m1*2")
+    stage.expect(consumer, "m1[R2]")
     session.commit()
 
 
@@ -89,10 +89,10 @@ def repeated_rollback(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
-    for script in ("m1", "m1*2"):
+    for script in ("m1", "m1[R2]"):
         stage.expect(consumer, script)
         session.rollback()
-    stage.expect(consumer, "m1*3")
+    stage.expect(consumer, "m1[R3]")
     session.commit()
     stage.expect_queue("")
 
@@ -105,7 +105,7 @@ def rollback_keeps_order(stage: Stage) -> None:
     stage.wait_for_prefetch(consumer, 5)
     stage.expect(consumer, "m1 m2")
     session.rollback()
-    stage.expect(consumer, "m1*2 m2*2 m3 m4 m5")
+    stage.expect(consumer, "m1[R2] m2[R2] m3 m4 m5")
     session.commit()
     stage.expect_queue("")
 
@@ -117,7 +117,7 @@ def not_marked(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue(), prefetch=1)
     stage.expect(consumer, "m1")
     session.rollback()
-    stage.expect(consumer, "m1*2 m2")
+    stage.expect(consumer, "m1[R2] m2")
     session.commit()
 
 
@@ -128,7 +128,7 @@ def large_rollback(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, numbered(200))
     session.rollback()
-    stage.expect(consumer, " ".join(f"{body}*2" for body in numbered(200).split()))
+    stage.expect(consumer, " ".join(f"{body}[R2]" for body in numbered(200).split()))
     session.commit()
 
 
@@ -139,7 +139,7 @@ def rollback_then_close(stage: Stage) -> None:
     stage.expect(session.create_consumer(stage.queue()), "m1")
     session.rollback()
     session.close()
-    stage.expect_queue("m1*2")
+    stage.expect_queue("m1[R2]")
 
 
 @transacted("rollback-032", "rolled-back messages reach a waiting consumer on another session")
@@ -150,7 +150,7 @@ def waiting_consumer_takes_over(stage: Stage) -> None:
     stage.expect(consumer, "m1 m2")
     waiting = other.create_consumer(stage.queue())
     session.close()
-    stage.expect(waiting, "m1*2 m2*2")
+    stage.expect(waiting, "m1[R2] m2[R2]")
     other.commit()
     stage.expect_queue("")
 
@@ -162,7 +162,7 @@ def two_queues(stage: Stage) -> None:
     for name in ("q", "q2"):
         stage.send("m1 m2", stage.queue(name))
         consumers.append(session.create_consumer(stage.queue(name)))
-    for script in ("m1", "m1*2"):
+    for script in ("m1", "m1[R2]"):
         for consumer in consumers:
             stage.expect(consumer, script)
         session.rollback() if script == "m1" else session.commit()
@@ -181,7 +181,7 @@ def interleaved(stage: Stage) -> None:
     first.close()
     second.close()
     session.rollback()
-    stage.expect(session.create_consumer(stage.queue()), "m1*2 m2 m3 m4")
+    stage.expect(session.create_consumer(stage.queue()), "m1[R2] m2 m3 m4")
     session.commit()
 
 
@@ -196,7 +196,7 @@ def order_of_commits(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1")
     session.rollback()
-    stage.expect(consumer, "m1*2 m2")
+    stage.expect(consumer, "m1[R2] m2")
     session.commit()
 
 
@@ -220,7 +220,7 @@ def send_and_receive(stage: Stage) -> None:
     stage.expect(consumer, "m1")
     session.create_producer(stage.queue()).send("x")
     session.rollback()
-    stage.expect(consumer, "m1*2 none")
+    stage.expect(consumer, "m1[R2] none")
     session.commit()
     stage.expect_queue("")
 
@@ -242,7 +242,7 @@ def on_a_topic(stage: Stage) -> None:
     stage.send("m1", stage.topic())
     stage.expect(consumer, "m1")
     session.rollback()
-    stage.expect(consumer, "m1*2")
+    stage.expect(consumer, "m1[R2]")
     session.commit()
 
 
@@ -251,9 +251,9 @@ def count_over_close(stage: Stage) -> None:
     session = stage.transacted()
     stage.send("m1")
     consumer = session.create_consumer(stage.queue())
-    for script in ("m1", "m1*2"):
+    for script in ("m1", "m1[R2]"):
         stage.expect(consumer, script)
         session.rollback()
-    stage.expect(consumer, "m1*3")
+    stage.expect(consumer, "m1[R3]")
     session.close()
-    stage.expect_queue("m1*4")
+    stage.expect_queue("m1[R4]")

@@ -1,6 +1,6 @@
 """Scenarios for browsers, temporary destinations, anonymous producers and delivery outcomes.
 
-In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+In a script such as ``"m1[R2] none"``, ``m1`` is an expected body, ``[R2]`` its delivery count, and ``none`` no message.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def released(stage: Stage) -> None:
 
 @scenario("outcome-modified", "a message modified as delivery-failed is redelivered with a higher count")
 def modified(stage: Stage) -> None:
-    _settle_with(stage, 4, "m1*2")
+    _settle_with(stage, 4, "m1[R2]")
 
 
 @scenario("outcome-rejected", "a rejected message is not redelivered")
@@ -73,7 +73,7 @@ def rejected(stage: Stage) -> None:
 def _settle_with(stage: Stage, ack_type: int, script: str) -> None:
     """Settle a message with the outcome that JMS_AMQP_ACK_TYPE selects, then check the queue."""
     session = stage.session(jmsish.AcknowledgeMode.INDIVIDUAL)
-    stage.send("m1")
+    (stage.send if script else stage.send_to_discard)("m1")
     consumer = session.create_consumer(stage.queue())
     message = stage.expect(consumer, "m1")[0]
     message.set_int_property("JMS_AMQP_ACK_TYPE", ack_type)

@@ -1,6 +1,6 @@
 """Scenarios for message listeners.
 
-In a script such as ``"m1 m1*2"``, each word is the body of an expected message, and ``*2`` is its delivery count.
+In a script such as ``"m1 m1[R2]"``, each word is the body of an expected message, and ``[R2]`` is its delivery count.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def roll_back(stage: Stage) -> None:
     def action(message: jmsish.Message, number: int) -> None:
         session.rollback() if number == 1 else session.commit()
 
-    _listen(stage, session, "m1 m1*2 m2 m3", action)
+    _listen(stage, session, "m1 m1[R2] m2 m3", action)
     stage.expect_queue("")
 
 
@@ -77,7 +77,7 @@ def recover(stage: Stage) -> None:
         elif number == 5:
             message.acknowledge()
 
-    _listen(stage, session, "m1 m2 m1*2 m2*2 m3", action)
+    _listen(stage, session, "m1 m2 m1[R2] m2[R2] m3", action)
     stage.expect_queue("")
 
 
@@ -93,7 +93,7 @@ def listener_error(stage: Stage) -> None:
     logger = logging.getLogger("jmsish.client")
     logger.addFilter(_is_unexpected)
     try:
-        _listen(stage, session, "m1 m1*2 m2 m3", action)
+        _listen(stage, session, "m1 m1[R2] m2 m3", action)
     finally:
         logger.removeFilter(_is_unexpected)
     stage.expect_queue("")

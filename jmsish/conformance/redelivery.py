@@ -1,6 +1,6 @@
 """Scenarios for prefetched messages, which must reach the next consumer in order and not marked as redelivered.
 
-In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+In a script such as ``"m1[R2] none"``, ``m1`` is an expected body, ``[R2]`` its delivery count, and ``none`` no message.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ def rollback_open(stage: Stage) -> None:
     first = _prefetch_three(stage, session)
     stage.expect(first, "m1")
     session.rollback()
-    stage.expect(first, "m1*2 m2 m3")
+    stage.expect(first, "m1[R2] m2 m3")
     session.commit()
     stage.expect_queue("")
 
@@ -114,7 +114,7 @@ def rollback_closed(stage: Stage) -> None:
     stage.expect(first, "m1")
     first.close()
     session.rollback()
-    stage.expect(session.create_consumer(stage.queue()), "m1*2 m2 m3")
+    stage.expect(session.create_consumer(stage.queue()), "m1[R2] m2 m3")
     session.commit()
     stage.expect_queue("")
 
@@ -125,7 +125,7 @@ def recover_open(stage: Stage) -> None:
     first = _prefetch_three(stage, session)
     stage.expect(first, "m1")
     session.recover()
-    stage.expect(first, "m1*2 m2 m3")[-1].acknowledge()
+    stage.expect(first, "m1[R2] m2 m3")[-1].acknowledge()
     stage.expect_queue("")
 
 
@@ -136,7 +136,7 @@ def recover_closed(stage: Stage) -> None:
     stage.expect(first, "m1")
     first.close()
     session.recover()
-    stage.expect(session.create_consumer(stage.queue()), "m1*2 m2 m3")[-1].acknowledge()
+    stage.expect(session.create_consumer(stage.queue()), "m1[R2] m2 m3")[-1].acknowledge()
     stage.expect_queue("")
 
 

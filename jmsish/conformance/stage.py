@@ -1,11 +1,12 @@
 """The test fixture and assertions that scenarios use.
 
-Expected messages are written as a script such as ``"m1*2 m2 none"``. Each word is the body that the next receive
-must return, followed by ``*`` and the delivery count if that is above 1. ``none`` means that no message may arrive.
+Expected messages are written as a script such as ``"m1[R2] m2 none"``. Each word is the body that the next receive
+must return, followed on a redelivery by its delivery count. ``none`` means that no message may arrive.
 """
 
 from __future__ import annotations
 
+import re
 import uuid
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -19,13 +20,16 @@ from jmsish.errors import JMSError
 QUIET_SECONDS = 0.25
 """Default time to wait before concluding that no message arrives. A broker may need some time to requeue one."""
 
+_DISCARD_QUEUES = {"artemis": ("DLQ", "ExpiryQueue"), "activemq": ("ActiveMQ.DLQ",)}
+"""Where brokers put rejected and expired messages by default."""
+
 
 class MismatchError(Exception):
     """The broker did not behave as the scenario expects."""
 
 
 def script_word(message: jmsish.Message | None) -> str:
-    """Return a message in script notation: ``m1``, ``m1*2`` for its second delivery, or ``none`` for None.
+    """Return a message in script notation: ``m1``, ``m1[R2]`` for its second delivery, or ``none`` for None.
 
     Raise `MismatchError` if its redelivered flag contradicts its delivery count (JMS 3.1, 3.4.7).
     """
@@ -36,7 +40,7 @@ def script_word(message: jmsish.Message | None) -> str:
         raise MismatchError(
             f"{message.body!r} has the delivery count {count} and jms_redelivered {message.jms_redelivered}"
         )
-    return f"{message.body}*{count}" if count > 1 else str(message.body)
+    return f"{message.body}[R{count}]" if count > 1 else str(message.body)
 
 
 class Stage:
@@ -62,6 +66,7 @@ class Stage:
         self._queue_names: list[str] = []
         self._connections: list[jmsish.Connection] = []
         self._subscriptions: list[tuple[str | None, str]] = []
+        self._discard_queues: tuple[str, ...] = ()
         self._default_connection: jmsish.Connection | None = None
 
     @property
@@ -131,12 +136,18 @@ class Stage:
             producer.send(body, **options)
         session.close()
 
+    def send_to_discard(self, bodies: str, **options: Any) -> None:
+        """Send messages that will be rejected or expire, marked so that `close` can remove them from shared queues."""
+        self._discard_queues = _DISCARD_QUEUES.get(self.connection.metadata.profile.name, ())
+        self.send(bodies, properties={"jmsish_check": self._run_id}, **options)
+
     def expect(self, consumer: jmsish.MessageConsumer, script: str) -> list[jmsish.Message]:
         """Receive the messages in ``script`` and return them.
 
         Raises:
             MismatchError: A receive returned something else.
         """
+        script = re.sub(r"\*(\d+)(?!\S)", r"[R\1]", script)  # the older spelling of a delivery count
         actual: list[str] = []
         messages = []
         for word in script.split():
@@ -186,15 +197,18 @@ class Stage:
         for name in self._queue_names:
             with suppress(JMSError):
                 self._drain(name)
+        for name in self._discard_queues:
+            with suppress(JMSError):
+                self._drain(name, f"jmsish_check = '{self._run_id}'")
 
     def _unsubscribe(self, client_id: str | None, name: str) -> None:
         options = self._options if client_id is None else {**self._options, "client_id": client_id}
         with jmsish.connect(self._url, **options) as connection:
             connection.create_session().unsubscribe(name)
 
-    def _drain(self, name: str) -> None:
+    def _drain(self, name: str, selector: str | None = None) -> None:
         with jmsish.connect(self._url, **self._options) as connection:
-            consumer = connection.create_session().create_consumer(jmsish.Queue(name))
+            consumer = connection.create_session().create_consumer(jmsish.Queue(name), selector)
             while consumer.receive(timeout=min(self.quiet, 0.05)) is not None:
                 pass
 

@@ -1,6 +1,6 @@
 """Scenarios for the isolation and atomicity of transactions.
 
-In a script such as ``"m1*2 none"``, ``m1`` is an expected body, ``*2`` its delivery count, and ``none`` no message.
+In a script such as ``"m1[R2] none"``, ``m1`` is an expected body, ``[R2]`` its delivery count, and ``none`` no message.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def close_rolls_back(stage: Stage) -> None:
     stage.expect(session.create_consumer(stage.queue()), "m1")
     session.create_producer(stage.queue()).send("x")
     connection.close()
-    stage.expect_queue("m1*2")
+    stage.expect_queue("m1[R2]")
 
 
 @transacted("transaction-006", "non-persistent messages in a transaction")

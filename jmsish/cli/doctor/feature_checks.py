@@ -1,7 +1,7 @@
 """The feature checks that `jmsish doctor` runs once it has connected. The command line calls them *trials*.
 
 Each is a short conformance scenario for one JMS feature. `Stage` is the scenario's test fixture. In an expectation such
-as ``"m1*2 none"``, ``m1`` is a message body, ``*2`` is its delivery count, and ``none`` means that no message arrives.
+as ``"m1[R2] none"``, ``m1`` is a message body, ``[R2]`` marks its second delivery, and ``none`` means no message.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def _transaction(stage: Stage) -> None:
     consumer = session.create_consumer(stage.queue())
     stage.expect(consumer, "m1")
     session.rollback()
-    stage.expect(consumer, "m1*2 none")
+    stage.expect(consumer, "m1[R2] none")
     session.commit()
 
 

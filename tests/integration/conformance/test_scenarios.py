@@ -82,7 +82,7 @@ def test_mismatch_and_broker_error_fail(broker: jmsish.EmbeddedBroker) -> None:
     finally:
         del REGISTRY["test-difference"], REGISTRY["test-error"]
     assert [each.result for each in card.results] == [FAIL, FAIL]
-    assert card.results[0].why == "expected 'm1*2', got 'm1'"
+    assert card.results[0].why == "expected 'm1[R2]', got 'm1'"
     assert card.results[1].why.startswith("SendRejectedError")
     assert (card.passed, card.failed, card.not_supported) == (0, 2, 0)
 
