@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -13,6 +12,7 @@ import jmsish
 from jmsish._api.credentials import tls_context
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish.cli.connection import add_connection_arguments, connection_options, parse_target, url_with_options
+from jmsish.cli.doctor import broker_settings
 from jmsish.cli.doctor.feature_checks import TRIALS
 from jmsish.cli.doctor.findings import FAILED, MISSING, OK, SKIPPED, Finding, Report, StageError
 from jmsish.cli.doctor.stages import ConnectionProbe
@@ -104,10 +104,12 @@ def _diagnose(
     if router and arguments.queue is None and not arguments.no_trials:
         step(report.add, Finding("trials", SKIPPED, scorecard.router_needs_queue(router)))
     elif not arguments.no_trials:
-        missing = scorecard.missing_features(metadata)
-        for trial in TRIALS:
-            stage = Stage(url, limits, arguments.queue, timeout)
-            step(_run_trial, report, trial, stage, missing)
+        profile = metadata.profile.name
+        for trial in (*TRIALS, *broker_settings.EXTRA_TRIALS.get(profile, ())):
+            if not step(_run_trial, report, trial, Stage(url, limits, arguments.queue, timeout), metadata):
+                break
+        if unchecked := broker_settings.UNCHECKED.get(profile):
+            step(report.add, Finding("settings", SKIPPED, f"check these on the broker: {unchecked}"))
 
 
 def _probe(report: Report, target: ConnectionTarget, timeout: float) -> None:
@@ -145,6 +147,8 @@ def _open(report: Report, url: str, options: dict[str, Any]) -> ConnectionMetaDa
 
 def _open_advice(error: JMSError) -> str:
     text = str(error).lower()
+    if "kerberos ticket" in text:
+        return "run kinit, and check the broker's principal (--option kerberos_service, kerberos_server_name)"
     if "mechanism" in text or "no common" in text:
         return "use a SASL mechanism listed under 'protocol'; see --username, --password and --option sasl_mechanisms"
     if isinstance(error, JMSSecurityError):
@@ -158,10 +162,16 @@ def _open_advice(error: JMSError) -> str:
     return ""
 
 
-def _run_trial(report: Report, trial: Scenario, stage: Stage, missing: Mapping[str, str]) -> None:
-    result = scorecard.run_scenario(trial, stage, missing)
+def _run_trial(report: Report, trial: Scenario, stage: Stage, metadata: ConnectionMetaData) -> bool:
+    """Add the trial's finding. Return False if the broker blocks sends, so that every later trial would time out."""
+    result = scorecard.run_scenario(trial, stage, scorecard.missing_features(metadata))
     outcome = {scorecard.PASS: OK, scorecard.FAIL: FAILED, scorecard.NOT_SUPPORTED: MISSING}[result.result]
-    advice = ""
-    if outcome == MISSING and not trial.needs:  # sending and receiving are not optional features
-        outcome, advice = FAILED, "create an empty queue on the broker and pass it as --queue NAME"
+    is_blocked = trial.name == "send" and result.why.startswith(OperationTimeoutError.__name__)
+    key = (metadata.profile.name, trial.name, broker_settings.BLOCKED if is_blocked else outcome)
+    advice = broker_settings.ADVICE.get(key, "")
+    if trial.name != "send" and not any(finding.what == "send" for finding in report.with_result(OK)):
+        advice = ""  # every trial sends, so this one shows nothing about its own setting
+    if outcome == MISSING and trial.name in ("send", "receive"):  # these are not optional features
+        outcome, advice = FAILED, f"create an empty queue on the broker and pass it as --queue NAME {advice}".rstrip()
     report.add(Finding(trial.name, outcome, result.why or trial.title, advice))
+    return not is_blocked

@@ -1,0 +1,92 @@
+"""Brokers with their default settings: what does not work, and the setting that `jmsish doctor` names for it."""
+
+import json
+import subprocess
+
+import pytest
+
+import jmsish
+from jmsish import conformance
+from jmsish.cli.main import main
+from tests.interop import fetch
+from tests.interop.brokers import Artemis
+from tests.interop.support import PEERS, TIMEOUT, drain_queue, fill, on_brokers
+
+
+@pytest.fixture
+def doctor(capsys):
+    """A function that returns doctor's findings by name, without those that are ok or skipped."""
+
+    def run(url, *arguments):
+        main(["doctor", url, "--json", *arguments])
+        findings = json.loads(capsys.readouterr().out)["findings"]
+        return {finding["what"]: finding for finding in findings if finding["result"] in ("failed", "missing")}
+
+    return run
+
+
+@on_brokers("classic-defaults")
+def test_doctor_names_the_settings_of_classic(server, doctor):
+    findings = doctor(server.url)
+    assert set(findings) == {"delay", "OpenWire"}
+    assert 'schedulerSupport="true"' in findings["delay"]["advice"]
+    assert "transport.transformer=jms" in findings["OpenWire"]["advice"]
+
+
+@on_brokers("classic")
+def test_doctor_accepts_the_recommended_settings(server, doctor):
+    assert doctor(server.url) == {}
+
+
+@pytest.mark.parametrize(
+    ("server", "expected"), [("classic", "text: Grüße"), ("classic-defaults", "bytes")], indirect=["server"]
+)
+def test_what_an_openwire_consumer_receives(server, queue, expected):
+    fill(server.url, queue, ["Grüße"])
+    command = [*fetch.JAVA, "-cp", fetch.classic(PEERS / "OpenWirePeer.java"), "OpenWirePeer"]
+    output = subprocess.check_output([*command, f"tcp://127.0.0.1:{server.openwire_port}", queue.name], timeout=TIMEOUT)
+    assert output.decode() == expected
+
+
+@pytest.mark.slow
+@on_brokers("classic-defaults")
+def test_transactions_work_on_default_classic(server):
+    card = conformance.check(server.url, only=["transaction-*"], timeout=TIMEOUT, quiet=0.05)
+    assert card.passed and [result for result in card.results if result.result == conformance.FAIL] == []
+
+
+@pytest.mark.slow
+@on_brokers("broker-j-defaults")
+def test_doctor_names_the_settings_of_broker_j(server, doctor):
+    assert "nodeAutoCreationPolicies" in doctor(server.url)["send"]["advice"]
+    assert "holdOnPublishEnabled" in doctor(server.url, "--queue", server.create_queue().name)["delay"]["advice"]
+    server.declare_queue("holding", holdOnPublishEnabled=True)
+    assert set(doctor(server.url, "--queue", "holding", "--timeout", "60")) == set()
+
+
+class ArtemisWithFullDisk(Artemis):
+    def configure(self):
+        super().configure()
+        config = self.folder / "instance/etc/broker.xml"
+        config.write_text(config.read_text().replace("<max-disk-usage>100<", "<max-disk-usage>0<"))
+
+
+@pytest.mark.slow
+def test_doctor_names_the_disk_limit_of_artemis(tmp_path, doctor):
+    with ArtemisWithFullDisk(tmp_path) as server:
+        server.wait_for_log("AMQ222210")
+        findings = doctor(server.url)
+    assert set(findings) == {"send"}
+    assert "max-disk-usage" in findings["send"]["advice"]
+
+
+@pytest.mark.parametrize(
+    ("server", "names"), [("artemis", ["DLQ", "ExpiryQueue"]), ("classic", ["ActiveMQ.DLQ"])], indirect=["server"]
+)
+def test_check_removes_only_its_own_dead_letters(server, names):
+    for queue in map(jmsish.Queue, names):
+        drain_queue(server.url, queue)
+        fill(server.url, queue, ["someone else's"])
+    assert conformance.check(server.url, only=["outcome-rejected", "expiry-001"], timeout=TIMEOUT).passed == 2
+    for queue in map(jmsish.Queue, names):
+        assert drain_queue(server.url, queue, 1) == ["someone else's"]
