@@ -1,0 +1,101 @@
+"""The differences of Artemis that the manual lists, and the remedies that it gives."""
+
+import subprocess
+import uuid
+
+import pytest
+
+import jmsish
+from tests.interop import fetch
+from tests.interop.brokers import Artemis
+from tests.interop.support import PEERS, TIMEOUT, drain, on_brokers, wait_until
+
+
+@on_brokers("artemis")
+@pytest.mark.parametrize(
+    ("selector", "portable"),
+    [
+        ("NOT colour = 'blue'", "NOT (colour = 'blue')"),
+        ("n / 2 = 2", "n BETWEEN 4 AND 5"),
+        ("n / 2 > 2", "n >= 6"),
+        ("n / 0 > 0", "0 <> 0 AND n / 0 > 0"),
+        ("colour <> absent", "absent IS NOT NULL AND colour <> absent"),
+        ("absent = other", "absent IS NOT NULL AND absent = other"),
+    ],
+)
+def test_selector_dialect(connection, queue, selector, portable):
+    session = connection.create_session()
+    message = jmsish.TextMessage("lamp")
+    message.properties.update(n=5, colour="red")
+    session.create_producer(queue).send(message)
+    expected = jmsish.Selector(selector).matches(message)
+    assert bool(list(session.create_browser(queue, selector))) is not expected
+    assert bool(list(session.create_browser(queue, portable))) is expected
+
+
+def core_client(server, *arguments):
+    command = [*fetch.JAVA, "-cp", f"{fetch.artemis()}/lib/*", PEERS / "CorePeer.java"]
+    return subprocess.Popen([*command, f"tcp://127.0.0.1:{server.port}", *arguments])
+
+
+@pytest.mark.slow
+@on_brokers("artemis")
+def test_core_subscription_is_reached_by_its_queue_name(server, connection):
+    topic, name = jmsish.Topic(f"news-{uuid.uuid4().hex}"), f"billing-{uuid.uuid4().hex}"
+    assert core_client(server, "subscribe", topic.name, name).wait(TIMEOUT) == 0
+    session = connection.create_session()
+    assert drain(session.create_shared_durable_consumer(topic, name)) == []
+    assert drain(session.create_consumer(jmsish.Queue(f"{topic.name}::{name}")), 1) == ["waiting"]
+
+
+@pytest.mark.slow
+@on_brokers("artemis")
+def test_core_responder_must_copy_the_correlation_id(server, queue):
+    with core_client(server, "reply", queue.name), jmsish.JMSTemplate(server.url) as template:
+        assert template.request(queue, "question", timeout=TIMEOUT).body == "correlation ID"
+
+
+class ClusterNode(Artemis):
+    """A member of a symmetric cluster, with a grouping handler."""
+
+    handler = "REMOTE"
+
+    def configure(self):
+        super().configure()
+        handler = f'<grouping-handler name="groups"><type>{self.handler}</type><address></address></grouping-handler>'
+        config = self.folder / "instance/etc/broker.xml"
+        config.write_text(config.read_text().replace("<acceptors>", handler + "<acceptors>"))
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    options = ["--clustered", "--cluster-user", "cluster", "--cluster-password", "cluster", "--max-hops", "1"]
+    first, second = (ClusterNode(tmp_path_factory.mktemp("node"), *options) for _ in range(2))
+    first.handler = "LOCAL"
+    first.options += ["--static-cluster", f"tcp://127.0.0.1:{second.port}"]
+    second.options += ["--static-cluster", f"tcp://127.0.0.1:{first.port}"]
+    with first, second:
+        for node in (first, second):
+            node.wait_for_log("AMQ221027")  # The bridge to the other node is connected.
+        yield first, second
+
+
+@pytest.mark.slow
+def test_grouping_handler_keeps_a_group_on_one_node(cluster):
+    queue, received = cluster[0].create_queue(), ([], [])
+    with jmsish.connect(cluster[0].url) as first, jmsish.connect(cluster[1].url) as second:
+        for connection, bodies in zip((first, second), received, strict=True):
+            consumer = connection.create_session().create_consumer(queue)
+            consumer.listener = lambda message, bodies=bodies: bodies.append(message.body)
+        producer = first.create_session().create_producer(queue)
+
+        def is_balanced():
+            producer.send("ungrouped")
+            return all(received)
+
+        wait_until(is_balanced, "both nodes to receive messages")
+        steps = [str(number) for number in range(20)]
+        for step in steps:
+            producer.send(step, properties={"JMSXGroupID": "A"})
+        wait_until(lambda: {*steps} <= {*received[0], *received[1]}, "the group")
+    assert sorted([body for body in bodies if body != "ungrouped"] for bodies in received) == [[], steps]
