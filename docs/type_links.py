@@ -14,20 +14,23 @@ API = "reference/api/"
 INDEX = Path(__file__).parent / API / "index.md"
 TYPE_NAMES = set(re.findall(r"`(\w+)`", "".join(re.findall(r"^\| [^|]+", INDEX.read_text("utf-8"), re.MULTILINE))))
 """The names in the first column of the table on the API index page."""
+FOREIGN_NAMES = {f"{API}outbox": {"Connection", "Session"}}
+"""Names that, on these pages, belong to another library."""
 LINKED_NAME = re.compile(r"(jmsish\.[\w.]*)?([A-Z]\w*[a-z]\w*|connect)")
 
 
 def prepare_references(app, doctree):
     """Unlink builtins, which Sphinx would link to attributes of the same name, and link class names in running text."""
+    unlinked = {*dir(builtins), *FOREIGN_NAMES.get(app.env.docname, ())}
     for node in list(doctree.findall(pending_xref)):
-        if node.get("refdomain") == "py" and hasattr(builtins, node["reftarget"]):
+        if node.get("refdomain") == "py" and node["reftarget"] in unlinked:
             node.replace_self(node.children)
     if not app.env.docname.startswith(API) or app.env.docname == f"{API}index":
         return
     for node in list(doctree.findall(nodes.literal)):
         name = node.astext()
         is_text = not isinstance(node.parent, pending_xref | nodes.reference | desc_signature)
-        if is_text and LINKED_NAME.fullmatch(name) and not hasattr(builtins, name):
+        if is_text and LINKED_NAME.fullmatch(name) and name not in unlinked:
             attributes = {"refdomain": "py", "reftype": "obj", "reftarget": name, "refdoc": app.env.docname}
             node.replace_self(pending_xref("", node.deepcopy(), **attributes))
 

@@ -3,14 +3,14 @@
 # The requirements of each extra in pyproject.toml; a test compares the two.
 REQUIREMENTS = {
     "cert": "cryptography>=42",
-    "cli": "rich>=13",
+    "cli": "rich>=13.3",
     "django": "django>=4.2",
     "kerberos": "gssapi>=1.8",
     "otel": "opentelemetry-api>=1.30",
     "prometheus": "prometheus-client>=0.20",
     "proton": "python-qpid-proton>=0.40,<0.41",
     "pydantic": "pydantic>=2",
-    "sqlalchemy": "sqlalchemy>=2.0",
+    "sqlalchemy": "sqlalchemy>=2.0.38",
     "ws": "wsproto>=1.2",
 }
 
