@@ -177,7 +177,7 @@ def _encode_annotations(
             parts += (encode_symbol(delay_annotation), encode_timestamp(delivery_time))
     if message._source is not None:
         for key, value in message._source.prefix.annotations.items():
-            if key not in JMS_ANNOTATIONS:
+            if key not in JMS_ANNOTATIONS and key != delay_annotation:  # a repeated key makes the map unreadable
                 parts += (encode_symbolic(key), encode(value))
     return encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))
 

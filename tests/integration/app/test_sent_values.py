@@ -213,6 +213,17 @@ def test_a_value_that_cannot_be_received_is_not_sent(round_trip, value):
     assert round_trip("next").text == "next"
 
 
+def test_a_delayed_message_can_be_delayed_again_on_service_bus():
+    with jmsish.EmbeddedBroker(profile="servicebus") as broker:
+        broker.declare_queue("q")
+        with jmsish.connect(broker.url, profile="servicebus") as connection:
+            session = connection.create_session()
+            producer, consumer = session.create_producer("q"), session.create_consumer("q")
+            delayed = foreign(annotations={"x-opt-scheduled-enqueue-time": Timestamp(1)})
+            producer.send(delayed, delivery_delay=0.001)
+            assert consumer.receive(timeout=10).text == "body"
+
+
 def test_the_largest_readable_map_is_sent(round_trip):
     value = {UUID(int=number): 1 for number in range(256)}
     assert round_trip(jmsish.ObjectMessage(value)).object == value
