@@ -7,7 +7,7 @@ who may use its management node.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from difflib import get_close_matches
 from http import HTTPStatus
 
@@ -21,21 +21,21 @@ class QueueLookup:
     """Looks up the queues of one connection's broker."""
 
     def __init__(self, connection: jmsish.Connection) -> None:
-        self._management: ManagementClient | None = None
+        self._connection = connection
         properties = connection.metadata.remote_properties
-        if properties.get("product") == "jmsish" and "router-id" not in properties:
-            with suppress(jmsish.JMSError):  # a user may be allowed to receive but not to use the management node
-                self._management = ManagementClient(connection.create_session())
+        self._can_ask = properties.get("product") == "jmsish" and "router-id" not in properties
 
     def exists(self, name: str) -> bool | None:
         """Return whether the queue exists, or None if the broker cannot be asked."""
-        if self._management is None:
+        if not self._can_ask:
             return None
         try:
-            self._management.request("READ", "queue", name=name)
+            with self._management() as management:
+                management.request("READ", "queue", name=name)
         except ManagementError as error:
             return False if error.status == HTTPStatus.NOT_FOUND else None
-        except jmsish.JMSError:
+        except jmsish.JMSError:  # a user may be allowed to receive but not to use the management node
+            self._can_ask = False
             return None
         return True
 
@@ -55,7 +55,13 @@ class QueueLookup:
             print_error(f"created the queue {destination.name!r}, which did not exist" + (hint and f"; {hint}"))
 
     def _suggest(self, name: str) -> str:
-        assert self._management is not None
-        names = [row["name"] for row in self._management.query("queue", "name") if row["name"] != name]
+        with self._management() as management:
+            names = [row["name"] for row in management.query("queue", "name") if row["name"] != name]
         matches = get_close_matches(name, names, n=1)
         return f"did you mean {matches[0]!r}?" if matches else ""
+
+    @contextmanager
+    def _management(self) -> Iterator[ManagementClient]:
+        """Use a session only briefly, since the user's policy may allow no more than the command itself needs."""
+        with self._connection.create_session() as session:
+            yield ManagementClient(session)

@@ -221,8 +221,11 @@ def test_exchange_as_target_is_not_reported_as_created(broker, run):
     assert run("move", broker.url, "q", "amq.fanout") == "1 to queue://amq.fanout\n"
 
 
-def test_move_works_without_permission_to_manage(run):
-    group = {"users": ["*"], "remote_hosts": ["*"], "sources": ["q"], "targets": ["q", "r"], "may_manage": False}
+@pytest.mark.parametrize(
+    "limits", [{"may_manage": False}, {"may_manage": True, "max_sessions": 1}, {"may_manage": True, "max_receivers": 1}]
+)
+def test_move_needs_no_permissions_for_its_checks(run, limits):
+    group = {"users": ["*"], "remote_hosts": ["*"], "sources": ["q"], "targets": ["q", "r"], **limits}
     config = {"queues": {"q": {}, "r": {}}, "vhosts": {"$default": {"groups": {"all": group}}}}
     with jmsish.EmbeddedBroker(config=config) as broker:
         run("send", broker.url, "q", "-m", "a")
