@@ -16,6 +16,21 @@ READY: Final = 0
 SCHEDULED: Final = 1
 REJECTED: Final = 2
 
+# Kinds of definition, and the names used with BROKER. They are part of the file format.
+QUEUE: Final = "queue"
+EXCHANGE: Final = "exchange"
+BINDING: Final = "binding"
+BINDING_LIST: Final = "bindings"
+"""All bindings of one target, as format 1 stores them. They are read, but never written."""
+DELIVERED: Final = "delivered"
+OVERFLOW: Final = "overflow"
+GARBAGE: Final = "garbage"
+BROKER: Final = "broker"
+LAST_QUEUE_ID: Final = "last_queue_id"
+CONFIGURED_BINDINGS: Final = "configured_bindings"
+CONFIGURED_SETTINGS: Final = "configured_settings"
+DELIVERED_MOVES: Final = "delivered_moves"
+
 MessageKey = tuple[int, int, int]
 """Body id, queue id and position."""
 DefinitionKey = tuple[str, str]
@@ -46,7 +61,7 @@ class MessageRecord(NamedTuple):
 
 @dataclass(slots=True)
 class Changes:
-    """Changes to write atomically. A value of None deletes its key."""
+    """Changes to write. A value of None deletes its key."""
 
     bodies: dict[int, bytes] = field(default_factory=dict)
     messages: dict[MessageKey, MessageRecord | None] = field(default_factory=dict)
@@ -54,6 +69,10 @@ class Changes:
     """Values that can be encoded as JSON."""
     has_sends: bool = False
     """The changes include new messages from senders, which a store that is short of space should refuse."""
+    divisible: bool = False
+    """The changes may be written in several transactions, because they have all taken effect and need no new body."""
+    keeps_bodies: bool = False
+    """Deleting a body's last record leaves the body in the store."""
 
     def __bool__(self) -> bool:
         return bool(self.bodies or self.messages or self.definitions)

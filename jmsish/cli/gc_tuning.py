@@ -18,7 +18,8 @@ from __future__ import annotations
 import gc
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from time import monotonic, process_time
 from typing import TYPE_CHECKING, Final
 
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self  # in the standard library from 3.11 on
 
-__all__ = ["GCTuner"]
+__all__ = ["GCTuner", "without_collection"]
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -47,6 +48,19 @@ IDLE_CPU_SHARE: Final = 0.05
 
 MIN_FREED_SHARE: Final = 0.5
 """A full collection was worthwhile if it freed at least this share of the unexplained memory."""
+
+
+@contextmanager
+def without_collection() -> Iterator[None]:
+    """Turn the collector off while a block creates long-lived objects, and then freeze them."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+        gc.freeze()
+    finally:
+        if was_enabled:
+            gc.enable()
 
 
 class GCTuner:

@@ -44,6 +44,7 @@ from jmsish.embedded.listeners import (
     websocket_factory,
 )
 from jmsish.embedded.memory_limit import available_memory
+from jmsish.embedded.paths import resolve_path
 from jmsish.embedded.policy import Policy
 from jmsish.embedded.router_views import Connector, Router, check_role
 from jmsish.embedded.users import UsersFile
@@ -92,6 +93,7 @@ class EmbeddedBroker:
     Args:
         name: The name in its ``vm://`` URL. By default, a unique name is generated.
         config: The path of a TOML file, or a mapping of the same shape. Paths in a file are relative to that file.
+            They may start with ``~`` and contain environment variables.
         store: A directory in which to keep persistent messages and the topology across restarts. It is created if
             necessary and locked until :meth:`stop`. None uses ``[store]`` from the configuration, or else only memory.
         clock: Returns seconds since the epoch, and drives expiry, delays and transaction timeouts. Tests can pass a
@@ -130,12 +132,11 @@ class EmbeddedBroker:
             check_authenticator(authenticator)
         self._authenticator = authenticator
         self._name = _unused_name() if name is None else _check_name(name)
-        self._config = _read_config(config)
-        self._directory = os.path.dirname(os.fspath(config)) if isinstance(config, (str, os.PathLike)) else ""
+        self._config, self._directory = _read_config(config)
         self._clock = time.time if clock is None else clock
         self._profile = profile
         self._engine = resolve_engine(engine)
-        self._store = None if store is None else os.path.abspath(store)
+        self._store = None if store is None else os.path.abspath(resolve_path(store))
         self._views: WeakSet[_View] = WeakSet()
         self._listeners: dict[Listener, Callable[[], Listener]] = {}
         """Each listener, with a function that opens it again on the same port."""
@@ -210,8 +211,11 @@ class EmbeddedBroker:
 
     @property
     def is_running(self) -> bool:
-        """Whether the broker has been started and not stopped."""
-        return self._running
+        """Whether the broker has been started, and has neither been stopped nor failed.
+
+        A broker fails, and logs why, if one of its threads dies or its store is deleted or replaced.
+        """
+        return self._running and self._driver.failure is None
 
     def start(self) -> None:
         """Start accepting connections, and open the configured listeners and connectors.
@@ -225,6 +229,8 @@ class EmbeddedBroker:
             ResourceAllocationError: A listener's address cannot be bound.
         """
         with self._lifecycle_lock:
+            if self._driver.failure is not None:
+                self.stop()
             if not self._running:
                 self._start([partial(self._open_listener, listener) for listener in self._core.config.listeners])
 
@@ -387,7 +393,7 @@ class EmbeddedBroker:
         self.listen(**arguments)
 
     def _resolve_path(self, path: str) -> str:
-        return os.path.join(self._directory, path)
+        return resolve_path(path, self._directory)
 
     def reload(self) -> None:
         """Reload the users file and TLS certificates now. Open connections are not affected.
@@ -465,7 +471,7 @@ class EmbeddedBroker:
         return self._driver.call(function)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.url} {'running' if self._running else 'not running'}>"
+        return f"<{type(self).__name__} {self.url} {'running' if self.is_running else 'not running'}>"
 
     # Queues.
 
@@ -677,14 +683,16 @@ def _check_name(name: str) -> str:
     return name
 
 
-def _read_config(config: Config | None) -> Mapping[str, Any] | None:
+def _read_config(config: Config | None) -> tuple[Mapping[str, Any] | None, str]:
+    """Return the configuration and the directory that its paths are relative to."""
     if not isinstance(config, (str, os.PathLike)):
-        return config
+        return config, ""
     path = os.fspath(config)
     if "\n" in path and not os.path.exists(path):  # a "file not found" error would quote any passwords in it
         raise ValueError("config must be a mapping or the path of a TOML file, not the file's contents")
+    path = resolve_path(path)
     try:
         parsed: dict[str, Any] = parse_toml(read_text(path, legacy=False))
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None  # the original error holds the file's contents
-    return parsed
+    return parsed, os.path.dirname(os.path.join(os.getcwd(), path))  # a restart may follow a change of directory

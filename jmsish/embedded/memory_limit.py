@@ -12,6 +12,7 @@ from typing import Final
 
 _ASSUMED_RAM: Final = 4 << 30
 """Used where ``sysconf`` cannot report the installed memory, as on Windows."""
+_M_ARENA_MAX: Final = -8
 
 
 def available_memory() -> int:
@@ -23,6 +24,17 @@ def available_memory() -> int:
 
             limits += [resource.getrlimit(limit)[0] for limit in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
     return min(limit for limit in limits if limit > 0)
+
+
+def conserve_address_space() -> None:
+    """Under an address-space limit, keep glibc from reserving 64 MiB of it for each thread of this process."""
+    if sys.platform == "linux":
+        with suppress(ImportError, AttributeError, OSError):  # a Python without ctypes, or another C library
+            import ctypes
+            import resource
+
+            if resource.getrlimit(resource.RLIMIT_AS)[0] > 0:
+                ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 @cache

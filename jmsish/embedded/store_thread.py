@@ -8,19 +8,23 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from time import monotonic
 from typing import Final, TypeVar
 
 from jmsish.broker.persistence.journal import Batch
 from jmsish.broker.server.broker import Broker
-from jmsish.broker.store_records import StoredState, StoreError
+from jmsish.broker.store_records import Changes, StoredState, StoreError
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.errors import IllegalStateError, InvalidSelectorError
+from jmsish.stores.errors import StoreLost, damaged
 from jmsish.stores.maintenance import snapshot
-from jmsish.stores.sqlite import SqliteStore, damaged, read_bodies
+from jmsish.stores.pieces import write_changes
+from jmsish.stores.sqlite import SqliteStore, read_bodies
 
 RETRY_SECONDS: Final = 0.1
+CHECK_SECONDS: Final = 1.0
+"""The interval at which the store's thread checks its files and retries postponed moves."""
 _LOG_INTERVAL_SECONDS: Final = 60.0
 
 _T = TypeVar("_T")
@@ -55,11 +59,14 @@ class StoreDriver(BrokerDriver):
         super().__init__(broker, name=broker.name, clock=broker.now)
         assert broker.journal is not None and broker.store_statistics is not None
         self._statistics = broker.store_statistics
-        self._statistics.size = store.size
+        self._statistics.size = store.files.size
         self._journal = broker.journal
         self._store = store
         self._wakeups: SimpleQueue[None] = SimpleQueue()  # cheaper per send than an Event
         self._closing = threading.Event()
+        self._syncs: set[Future[str | None]] = set()
+        """The callers that wait for the store's thread. Guarded by the broker lock, like ``_thread_ended``."""
+        self._thread_ended = False
         self._quiet_until = 0.0
         self._failure_logged = False
         self._journal.on_work = partial(self._wakeups.put, None)
@@ -100,11 +107,15 @@ class StoreDriver(BrokerDriver):
             try:
                 action()
             finally:
+                self._syncs.discard(synced)
                 synced.set_result(error)
 
         def register() -> None:
+            if self._thread_ended and self.failure is not None:
+                raise self._failure_error()
             if self._closing.is_set():
                 raise IllegalStateError(f"the broker {self.name!r} is stopped, so the change was not stored")
+            self._syncs.add(synced)
             self._journal.after_sync(complete)
 
         super().call(register)
@@ -112,81 +123,124 @@ class StoreDriver(BrokerDriver):
         if error is not None:
             raise StoreError(f"{error}; the change is in effect and will be stored when the disk recovers")
 
+    def _failure_error(self) -> StoreError:
+        return StoreError(f"the broker {self.name!r} has stopped, so the change may not be stored: {self.failure}")
+
     def read_bodies(self, body_ids: Sequence[int]) -> dict[int, bytes]:
         """Read stored message bodies by id. This uses the calling thread, so it works after the broker has stopped."""
+        if not self._thread_ended or self.failure is not None:
+            self._store.files.check_paths()
         with snapshot(self._store.directory, "read", verify_log=False) as database:
             return read_bodies(database, body_ids)
 
     def stop(self, *, send_close: bool = True) -> None:
         """Answer the pending sends and commits, close the connections, write what remains and release the store."""
-        if self.stopped:
-            return
+        if not self.stopped:
+            self._stop(send_close)
+        if not self._disowned and threading.current_thread() is not self._store_thread:
+            self._store_thread.join()
 
+    def _stop(self, send_close: bool) -> None:
         def close() -> None:
             if send_close:
                 self._broker.close()
                 # A send that is stored but never confirmed would be duplicated when its client reconnects.
                 self._journal.cancel_operations("the broker is shutting down")
 
-        with suppress(StoreError):
-            self._sync_then(close)
-        super().stop(send_close=send_close)
-        super().call(self._closing.set)
-        self._wakeups.put(None)
-        self._store_thread.join()
+        try:
+            with suppress(StoreError, IllegalStateError):  # the latter if another thread has stopped it meanwhile
+                self._sync_then(close)
+            super().stop(send_close=send_close)
+        finally:
+            with self._lock:
+                self._closing.set()
+            self._wakeups.put(None)
+        self.pump()
 
     def disown(self) -> None:
         super().disown()
-        self._store.lock.release()
+        self._store.lock.close()
 
     def _run_store(self) -> None:
         try:
-            super().call(lambda: None)  # starts the timers of recovered messages
-            while True:
-                closing = self._closing.is_set()
-                with self._lock:  # not call(), which also dispatches and so would delay every send
-                    batch = self._journal.take_batch()
-                self.pump()  # process the input of threads that found the lock taken
-                if batch is None:
-                    if closing:
-                        return
-                    self._wakeups.get()
-                elif not self._execute(batch):
-                    if closing:
-                        _log.error("the last changes could not be stored; acknowledged messages may be redelivered")
-                        return
-                    self._closing.wait(RETRY_SECONDS)
-        finally:
-            self._store.close()
+            try:
+                self._serve_store()
+            finally:
+                self._store.close()
+        except BaseException as error:
+            # Pending sends and commits get no answer, because they may or may not be stored.
+            self._thread_ended = True
+            try:
+                self.fail(error)
+            finally:
+                self._fail_syncs()
+        self._thread_ended = True
+
+    def _fail_syncs(self) -> None:
+        with self._lock:
+            syncs, self._syncs = self._syncs, set()
+        for synced in syncs:
+            synced.set_exception(self._failure_error())
+
+    def _serve_store(self) -> None:
+        super().call(lambda: None)  # starts the timers of recovered messages
+        check_at, was_closing = monotonic() + CHECK_SECONDS, False
+        while True:
+            closing = self._closing.is_set()
+            if check := (monotonic() >= check_at or closing != was_closing):
+                check_at, was_closing = monotonic() + CHECK_SECONDS, closing
+                self._store.files.check()
+            with self._lock:  # not call(), which also dispatches and so would delay every send
+                if check:
+                    self._journal.retry_moves()
+                batch = self._journal.take_batch()
+            self.pump()  # process the input of threads that found the lock taken
+            if batch is None:
+                if closing:
+                    return
+                with suppress(Empty):
+                    self._wakeups.get(timeout=CHECK_SECONDS)
+                continue
+            start = monotonic()
+            progressed = self._execute(batch)
+            del batch  # it may hold large bodies
+            if not progressed:
+                if closing:
+                    _log.error("the last changes could not be stored; acknowledged messages may be redelivered")
+                    return
+                self._closing.wait(max(RETRY_SECONDS, min(5 * (monotonic() - start), 5.0)))
 
     def _execute(self, batch: Batch) -> bool:
-        """Write and read a batch, and report the result to the journal.
-
-        Return False if the store thread should pause before retrying: the read failed, or a write without new messages
-        failed. After a failed write with new messages, the journal rejects those and the rest is retried at once.
-        """
+        """Write and read a batch, report the result to the journal, and return whether to go on without a pause."""
         failure = bodies = None
         try:
             if batch.changes:
-                start = monotonic()
-                self._store.write(batch.changes)
-                self._statistics.syncs += 1
-                self._statistics.sync_seconds += monotonic() - start
-                self._statistics.size = self._store.size
+                write_changes(self._write, batch.changes)
+        except StoreLost:
+            raise
         except Exception as error:
             self._statistics.write_failures += 1
             failure = str(error) if isinstance(error, StoreError) else f"cannot write to the broker's store: {error!r}"
-            self._log_failure(failure)
+            self._log_failure(f"{failure}; postponing moves to other queues" if batch.moves else failure)
         else:
             if batch.changes.has_sends and self._failure_logged:
                 self._failure_logged = False
                 _log.info("the store %r accepts messages again", str(self._store.directory))
         try:
             bodies = self._store.read(batch.body_ids) if batch.body_ids else {}
+        except StoreLost:
+            raise
         except Exception as error:
-            self._log_failure(str(error))
-        super().call(partial(self._journal.complete, batch, failure, bodies))
-        return bodies is not None and (failure is None or batch.changes.has_sends)
+            self._log_failure(str(error) or repr(error))
+        return super().call(partial(self._journal.complete, batch, failure, bodies))
+
+    def _write(self, changes: Changes) -> None:
+        start = monotonic()
+        self._store.write(changes)
+        statistics = self._statistics
+        statistics.syncs += 1
+        statistics.sync_seconds += monotonic() - start
+        statistics.size = self._store.files.size
 
     def _log_failure(self, reason: str) -> None:
         """Log at most one failure a minute, because on a nearly full disk writes fail and succeed in turn."""

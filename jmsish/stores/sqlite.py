@@ -4,35 +4,46 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import sqlite3
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import chain
 from pathlib import Path
+from time import monotonic
 from typing import Any, Final
 from zlib import crc32
 
 from jmsish.broker.store_records import Changes, MessageRecord, StoredState, StoreError
-from jmsish.stores.wal import find_damage
+from jmsish.stores.directory import (
+    COPY_NAME,
+    FILE_NAME,
+    INDEX_NAME,
+    LOG_NAME,
+    DirectoryLock,
+    check_complete,
+    create_database,
+    finish_replacement,
+    is_new,
+    make_directory,
+)
+from jmsish.stores.errors import damaged, is_corruption, translate_errors
+from jmsish.stores.identity import FileWatch, check_files, set_stamp
+from jmsish.stores.reserve import DiskReserve
 
-FILE_NAME: Final = "store.db"
-LOG_NAME: Final = f"{FILE_NAME}-wal"
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
 APPLICATION_ID: Final = int.from_bytes(b"JMSH", "big")
 
-RESERVE_BYTES: Final = 32 << 20
-"""Disk space that sends may not use, so that acknowledgements can still be recorded. At most a quarter of the disk."""
-
-_MAX_IDLE_LOG_BYTES: Final = 16 << 20
-_LOG_INDEX_BYTES: Final = 32 << 10
+_RECHECK_SECONDS: Final = 0.02
+"""The files are checked after every write, and also before it if the last check is older than this."""
+_LARGE_WRITE: Final = 500
+"""Records from which a write without sends starts with a checkpoint, because its log might leave no room for one."""
 _MAX_VARIABLES: Final = 999
 """Parameters per statement that every SQLite version accepts."""
 _MAX_STATEMENT_BYTES: Final = 1 << 19
 """Limit on the data in one statement. It is small because each cached statement keeps a copy of its last parameters."""
 
-_SCHEMA: Final = f"""
+SCHEMA: Final = f"""
 PRAGMA application_id = {APPLICATION_ID};
 PRAGMA user_version = {FORMAT_VERSION};
 CREATE TABLE bodies (
@@ -62,15 +73,19 @@ CREATE TABLE definitions (
     value TEXT NOT NULL,
     PRIMARY KEY (kind, name)
 ) WITHOUT ROWID;
-PRAGMA journal_mode = WAL;
 """
 
-# Inserting keys into this connection-local view deletes their records, and any body that loses its last one.
+# Inserting keys into these connection-local views deletes their records. The first also deletes any body that loses its
+# last record.
 _DELETION_VIEW: Final = """
 CREATE TEMP VIEW deletions AS SELECT 0 AS body, 0 AS queue, 0 AS position;
 CREATE TEMP TRIGGER delete_message INSTEAD OF INSERT ON deletions BEGIN
     DELETE FROM messages WHERE body = new.body AND queue = new.queue AND position = new.position;
     DELETE FROM bodies WHERE id = new.body AND NOT EXISTS (SELECT 1 FROM messages WHERE body = new.body);
+END;
+CREATE TEMP VIEW record_deletions AS SELECT * FROM deletions;
+CREATE TEMP TRIGGER delete_record INSTEAD OF INSERT ON record_deletions BEGIN
+    DELETE FROM messages WHERE body = new.body AND queue = new.queue AND position = new.position;
 END;
 """
 
@@ -85,42 +100,6 @@ END;
 _MAX_SENDS: Final = _MAX_VARIABLES // (len(MessageRecord._fields) + 2)
 
 
-class DirectoryLock:
-    """Excludes other brokers, in this process or another, until :meth:`release` or the death of the process."""
-
-    def __init__(self, directory: Path) -> None:
-        if sys.platform == "win32":
-            self._descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT, 0o600)
-        else:
-            self._descriptor = os.open(directory, os.O_RDONLY)
-        try:
-            _lock(self._descriptor)
-        except OSError as error:
-            self.release()
-            if not isinstance(error, (BlockingIOError, PermissionError)):
-                raise
-            raise StoreError(
-                f"the store {str(directory)!r} is in use by another broker: stop that one or use another directory"
-            ) from None
-
-    def release(self) -> None:
-        """Close this process's handle. In a forked child, that leaves the parent's lock in place."""
-        descriptor, self._descriptor = self._descriptor, -1
-        if descriptor >= 0:
-            os.close(descriptor)
-
-
-def _lock(descriptor: int) -> None:
-    if sys.platform == "win32":
-        import msvcrt
-
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-    else:
-        import fcntl
-
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-
 class SqliteStore:
     """A locked store directory, created if necessary.
 
@@ -128,29 +107,25 @@ class SqliteStore:
     """
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
-        self.directory = Path(directory).absolute()
-        with translate_errors("open", self.directory):
-            self.directory.mkdir(0o700, parents=True, exist_ok=True)
-            self.lock = DirectoryLock(self.directory)
-            try:
-                has_log = check_log(self.directory)
-                if not (has_log or (self.directory / FILE_NAME).exists()):
-                    with create_database(self.directory) as database:
-                        database.executescript(_SCHEMA)
-                # Without a log to replay, "immutable" keeps SQLite from creating its side files.
-                self._database = connect(self.directory, "mode=ro" if has_log else "immutable=1")
-            except BaseException:
-                self.lock.release()
-                raise
-
-    @property
-    def size(self) -> int:
-        """Bytes of the database and its log."""
-        total = 0
-        for name in (FILE_NAME, LOG_NAME):
-            with suppress(OSError):
-                total += (self.directory / name).stat().st_size
-        return total
+        self.directory = directory = Path(directory).absolute()
+        with translate_errors("open", directory), ExitStack() as resources:
+            make_directory(directory)
+            self.lock = resources.enter_context(closing(DirectoryLock(directory)))
+            finish_replacement(directory)
+            if is_new(directory):
+                with create_database(directory / f"{FILE_NAME}.init", FILE_NAME) as database:
+                    database.executescript(SCHEMA)
+            check_complete(directory)
+            has_log = check_files(directory)
+            _check_writable(directory)
+            self.files = resources.enter_context(closing(FileWatch(directory)))
+            self._reserve = DiskReserve(directory)
+            resources.callback(self._reserve.release)
+            # Without a log to replay, "immutable" keeps SQLite from creating its side files.
+            self._database = connect(directory, "mode=ro" if has_log else "immutable=1")
+            self._resources = resources.pop_all()
+        self._version = 0
+        self._checked_at = 0.0
 
     def load(self) -> StoredState:
         """Return the definitions and a lazy iterator over the message records. No bodies are read."""
@@ -168,51 +143,115 @@ class SqliteStore:
     def start_writing(self) -> None:
         with translate_errors("open", self.directory):
             self._database.close()
+            (self.directory / COPY_NAME).unlink(missing_ok=True)  # from an interrupted restore or compaction
             self._database = connect(self.directory, "mode=rw")
             self._database.executescript(f"""
                 PRAGMA journal_mode = WAL;
                 PRAGMA synchronous = FULL;
                 PRAGMA fullfsync = ON;  -- on macOS, fsync does not flush the drive's cache
                 PRAGMA secure_delete = OFF;  -- some builds would overwrite every consumed body
-                PRAGMA journal_size_limit = {_MAX_IDLE_LOG_BYTES};
+                PRAGMA journal_size_limit = {self._reserve.size // 2};
+                BEGIN IMMEDIATE;  -- fails if SQLite has fallen back to reading only
+                ROLLBACK;
                 {_DELETION_VIEW}
                 {_SEND_VIEW}
             """)
+            self._version = self._pragma("user_version")
+            self._restamp()
+            self.files.start(self._pragma("schema_version"))
+            self._reserve.free_space()
+
+    def _restamp(self) -> None:
+        """Give the database a new stamp, so that no earlier copy matches its log."""
+        interval = self._pragma("wal_autocheckpoint")
+        # Until a checkpoint, the database has the old stamp, so the log must have both.
+        self._pragma("wal_autocheckpoint = 0")
+        with suppress(sqlite3.OperationalError):  # a full disk must not keep the broker from starting
+            self._database.execute(f"PRAGMA user_version = {self._version}")
+            set_stamp(self._database)
+        self._pragma(f"wal_autocheckpoint = {interval}")
+        self._checkpoint()
+
+    def _pragma(self, text: str) -> int:
+        value: int = self._database.execute(f"PRAGMA {text}").fetchall()[0][0]
+        return value
 
     def write(self, changes: Changes) -> None:
-        """Apply all changes or none, and return once they are synced. Errors reach clients, so they omit the path."""
-        database = self._database
+        """Apply all changes or none, and return once they are synced.
+
+        Raises:
+            StoreError: Nothing was written. This error reaches clients, so it omits the path.
+            StoreLost: The files were deleted or replaced, and the changes may or may not be in them.
+        """
+        if monotonic() - self._checked_at > _RECHECK_SECONDS:
+            self.files.check()
         try:
-            if changes.has_sends:
-                self._check_space(sum(map(len, changes.bodies.values())))
+            if changes.bodies:
+                self._check_space(changes)
+            elif len(changes.messages) >= _LARGE_WRITE:
+                self._checkpoint()
             try:
-                if rows := _as_sends(changes):
-                    self._insert("INSERT INTO sends", rows)
-                else:
-                    database.execute("BEGIN IMMEDIATE")
-                    self._apply(changes)
-                    database.execute("COMMIT")
-            except BaseException:
-                self._undo()
-                raise
-        except (sqlite3.Error, OSError) as error:
-            reason = error.strerror if isinstance(error, OSError) else error
+                self._transact(changes)
+            except sqlite3.OperationalError:
+                if not self._reserve.release():
+                    raise
+                self._checkpoint()
+                self._transact(changes)
+        except (sqlite3.Error, OSError, MemoryError) as error:
+            reason = error.strerror if isinstance(error, OSError) else str(error) or "the broker is out of memory"
             if is_corruption(error):
                 reason = f"it is corrupt ({error}); run `jmsish store check` and restore it from a backup"
             raise StoreError(f"cannot write to the broker's store: {reason}") from error
+        finally:
+            self._checked_at = 0.0
+            self.files.check()
+            self._checked_at = monotonic()
+
+    def _transact(self, changes: Changes) -> None:
+        database = self._database
+        # Formats 1 and 2 differ only in definitions, and the first write of definitions replaces all of them.
+        version = FORMAT_VERSION if changes.definitions else self._version
+        # Setting the version writes the first page, which gives a new log its stamp.
+        needs_header = self.files.checkpointed or version != self._version
+        try:
+            if not needs_header and (rows := _as_sends(changes)):
+                self._insert("INSERT INTO sends", rows)
+                return
+            database.execute("BEGIN IMMEDIATE")
+            if needs_header:
+                database.execute(f"PRAGMA user_version = {version}")
+            self._apply(changes)
+            database.execute("COMMIT")
+        except BaseException:
+            self._undo()
+            raise
+        self._version, self.files.checkpointed = version, False
 
     def _apply(self, changes: Changes) -> None:
         messages, definitions = changes.messages, changes.definitions
-        bodies = [(body_id, crc32(data), data) for body_id, data in changes.bodies.items()]
-        largest = max(map(len, changes.bodies.values()), default=1)
-        self._insert("REPLACE INTO bodies", bodies, max_rows=max(1, _MAX_STATEMENT_BYTES // largest))
+        deletions = [key for key, record in messages.items() if record is None]
+        self._insert_bodies(changes.bodies)
         self._insert("REPLACE INTO messages", [record for record in messages.values() if record is not None])
-        self._insert("INSERT INTO deletions", [key for key, record in messages.items() if record is None])
+        self._insert("INSERT INTO record_deletions" if changes.keeps_bodies else "INSERT INTO deletions", deletions)
         values = [(*key, json.dumps(value)) for key, value in definitions.items() if value is not None]
         self._insert("REPLACE INTO definitions", values)
         for key, value in definitions.items():
             if value is None:
                 self._database.execute("DELETE FROM definitions WHERE kind = ? AND name = ?", key)
+
+    def _insert_bodies(self, bodies: dict[int, bytes]) -> None:
+        rows = []
+        for body_id, data in bodies.items():
+            if sys.version_info >= (3, 11) and len(data) > _MAX_STATEMENT_BYTES:
+                # As a parameter, the body would be copied twice, and one copy would stay with the statement.
+                statement = "REPLACE INTO bodies VALUES (?, ?, zeroblob(?))"
+                self._database.execute(statement, (body_id, crc32(data), len(data)))
+                with self._database.blobopen("bodies", "data", body_id) as blob:
+                    blob.write(data)
+            else:
+                rows.append((body_id, crc32(data), data))
+        largest = max((len(row[2]) for row in rows), default=1)
+        self._insert("REPLACE INTO bodies", rows, max_rows=max(1, _MAX_STATEMENT_BYTES // largest))
 
     def _insert(self, statement: str, rows: Sequence[Sequence[Any]], max_rows: int = _MAX_VARIABLES) -> None:
         """Insert many rows per statement. ``executemany`` would compete with the broker for the GIL after every row."""
@@ -228,37 +267,60 @@ class SqliteStore:
 
     def _undo(self) -> None:
         """Clean up after a failed write, as far as the disk allows."""
-        for statement in (
-            "ROLLBACK",
-            # If only the sync failed, the log holds a complete transaction that a crash would revive. Overwrite it.
-            f"PRAGMA user_version = {FORMAT_VERSION}",
-            # Let the next write reuse the log instead of extending it.
-            "PRAGMA wal_checkpoint(PASSIVE)",
-        ):
+        # If only the sync failed, the log holds a complete transaction that a crash would revive. Overwrite it.
+        for statement in ("ROLLBACK", f"PRAGMA user_version = {self._version}"):
             with suppress(sqlite3.Error):
-                self._database.execute(statement).fetchall()
+                self._database.execute(statement)
+        self._checkpoint()
 
-    def _check_space(self, size: int) -> None:
-        """Refuse ``size`` bytes of new bodies if they would eat into the reserve. Free pages count as space."""
-        disk = shutil.disk_usage(self.directory)
-        reserve = min(RESERVE_BYTES, disk.total // 4)
-        shortfall = 2 * size + reserve - disk.free  # a body is written to the log and then to the database
-        if shortfall > 0 and disk.total:
-            query = "SELECT freelist_count * page_size FROM pragma_freelist_count, pragma_page_size"
-            if self._database.execute(query).fetchall()[0][0] < shortfall:
-                raise StoreError(
-                    f"cannot write to the broker's store: the disk is full ({disk.free} bytes free, {reserve} reserved)"
-                )
+    def _checkpoint(self) -> None:
+        """Let the next write reuse the log instead of extending it."""
+        with suppress(sqlite3.Error):
+            self._pragma("wal_checkpoint(PASSIVE)")
+        self.files.checkpointed = True
+
+    def _check_space(self, changes: Changes) -> None:
+        """Refuse new bodies if they would eat into the reserve. Free pages count as space.
+
+        Moves may use half of the reserve, so that the consumers of a dead-letter queue can go on freeing space.
+        """
+        size, free = sum(map(len, changes.bodies.values())), self._reserve.free_space()
+        reserve = self._reserve.size if changes.has_sends else self._reserve.size // 2
+        shortfall = 2 * size + reserve - free  # a body is written to the log and then to the database
+        if shortfall > 0 and self._pragma("freelist_count") * self._pragma("page_size") < shortfall:
+            raise StoreError(
+                f"cannot write to the broker's store: the disk is full ({free} bytes free, {reserve} reserved)"
+            )
 
     def read(self, body_ids: Sequence[int]) -> dict[int, bytes]:
+        if monotonic() - self._checked_at > _RECHECK_SECONDS:
+            self.files.check()
         with translate_errors("read", self.directory):
             return read_bodies(self._database, body_ids)
 
     def close(self) -> None:
-        try:
+        self._reserve.release()  # makes room for the last checkpoint
+        with self._resources, ExitStack() as stack:
+            if self.files.overwritten:
+                # The last connection to close copies its log into the database, unless it can only read.
+                with suppress(sqlite3.Error):
+                    uri = f"{(self.directory / FILE_NAME).as_uri()}?mode=ro"
+                    stack.enter_context(closing(sqlite3.connect(uri, uri=True))).execute("PRAGMA user_version")
             self._database.close()
-        finally:
-            self.lock.release()
+
+
+def _check_writable(directory: Path) -> None:
+    """Refuse write-protected files before SQLite falls back to reading, and gives new files the same mode."""
+    for name in (FILE_NAME, LOG_NAME, INDEX_NAME):
+        try:
+            os.close(os.open(directory / name, os.O_RDWR))
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise StoreError(
+                f"cannot open the store {str(directory)!r}: {name} is not writable ({error.strerror}); "
+                "check its owner and mode"
+            ) from None
 
 
 def _as_sends(changes: Changes) -> list[tuple[Any, ...]] | None:
@@ -275,22 +337,6 @@ def _as_sends(changes: Changes) -> list[tuple[Any, ...]] | None:
     pairs = zip(records, bodies.items(), strict=True)
     rows = [(*record, crc32(data), data) for record, (body_id, data) in pairs if record and record.body == body_id]
     return rows if len(rows) == len(records) else None
-
-
-def check_log(directory: Path) -> bool:
-    """Return whether there is a write-ahead log, and raise StoreError if the log is damaged.
-
-    SQLite itself would silently drop every transaction after the damage.
-    """
-    path = directory / LOG_NAME
-    try:
-        offset = find_damage(path)
-        # A running broker may have been writing that frame, so look twice.
-        if offset is not None and find_damage(path) == offset:
-            raise damaged(directory, f"{path.name} is damaged at byte {offset}")
-    except FileNotFoundError:
-        return False
-    return True
 
 
 def read_bodies(database: sqlite3.Connection, body_ids: Sequence[int]) -> dict[int, bytes]:
@@ -313,8 +359,6 @@ def read_bodies(database: sqlite3.Connection, body_ids: Sequence[int]) -> dict[i
 def connect(directory: Path, mode: str) -> sqlite3.Connection:
     """Open an existing database and verify its format. ``mode`` is a SQLite URI parameter."""
     path = directory.absolute() / FILE_NAME
-    if not path.is_file():
-        raise StoreError(f"{str(directory)!r} is not a complete store: {FILE_NAME} is missing")
     if not path.stat().st_size:  # SQLite would take it for a new database and delete its log
         raise damaged(directory, f"{FILE_NAME} is empty")
     database = sqlite3.connect(
@@ -328,71 +372,9 @@ def connect(directory: Path, mode: str) -> sqlite3.Connection:
         if version > FORMAT_VERSION:
             raise StoreError(
                 f"the store {str(directory)!r} has the newer format version {version}; "
-                f"this release reads version {FORMAT_VERSION}, so upgrade jmsish"
+                f"this release reads up to version {FORMAT_VERSION}, so upgrade jmsish"
             )
     except BaseException:
         database.close()
         raise
     return database
-
-
-@contextmanager
-def create_database(directory: Path) -> Iterator[sqlite3.Connection]:
-    """Yield an empty private database that becomes the directory's store only once it is complete and synced."""
-    temporary = directory / f"{FILE_NAME}.new"
-    temporary.unlink(missing_ok=True)
-    temporary.touch(0o600, exist_ok=False)
-    try:
-        with closing(sqlite3.connect(temporary, isolation_level=None)) as database:
-            database.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
-            yield database
-        _sync(temporary, os.O_RDWR)
-        temporary.replace(directory / FILE_NAME)
-    finally:
-        temporary.unlink(missing_ok=True)
-    if sys.platform != "win32":
-        _sync(directory, os.O_RDONLY)
-        with suppress(PermissionError):
-            _sync(directory.parent, os.O_RDONLY)
-
-
-def _sync(path: Path, flags: int) -> None:
-    descriptor = os.open(path, flags)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def damaged(directory: Path, detail: object) -> StoreError:
-    return StoreError(
-        f"the store {str(directory)!r} is corrupt ({detail}); it was not changed, restore it from a backup"
-    )
-
-
-def is_corruption(error: Exception) -> bool:
-    """Return whether an error means that the database file is damaged.
-
-    ``sqlite3`` raises ``DatabaseError`` itself, not a subclass, for SQLITE_CORRUPT and SQLITE_NOTADB.
-    """
-    return type(error) is sqlite3.DatabaseError or isinstance(error, ValueError)
-
-
-@contextmanager
-def translate_errors(action: str, directory: Path) -> Iterator[None]:
-    try:
-        yield
-    except (sqlite3.Error, OSError, json.JSONDecodeError, UnicodeDecodeError) as error:
-        if is_corruption(error):
-            raise damaged(directory, error) from error
-        hint = "; its disk is full" if _is_disk_full(directory) else ""
-        raise StoreError(f"cannot {action} the store {str(directory)!r}: {error}{hint}") from error
-
-
-def _is_disk_full(directory: Path) -> bool:
-    """Return whether SQLite has no room for its index of the log, which it reports only as "disk I/O error"."""
-    try:
-        disk = shutil.disk_usage(directory)
-    except OSError:
-        return False
-    return disk.free < _LOG_INDEX_BYTES < disk.total

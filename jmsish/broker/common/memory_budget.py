@@ -9,13 +9,21 @@ from __future__ import annotations
 from sys import maxsize
 from typing import Final
 
-MESSAGE_OVERHEAD: Final = 200
-"""Bytes charged per message on top of its encoded size.
+# What a message costs in each of its queues, in bytes, measured on 64-bit CPython.
+MESSAGE_OVERHEAD: Final = 250
+"""A message that is not stored, on top of its encoded size. A plain one needs only 60 until it is delivered."""
+INDEX_BYTES: Final = 450
+"""A stored message whose body is only on disk."""
+DEADLINE_BYTES: Final = 170
+"""An expiry time or a delay."""
+POSITION_BYTES: Final = 110
+"""The place of a message in its group."""
+GROUP_BYTES: Final = 400
+"""A group, on top of its name."""
+MAX_OVERHEAD: Final = INDEX_BYTES + 2 * DEADLINE_BYTES + POSITION_BYTES + GROUP_BYTES
 
-The real overhead ranges from 50 bytes for a plain message to 400 for one with an expiry or a group.
-"""
 DEFAULT_SHARE: Final = 3
-"""By default messages get a third of the available memory. Receiving a message briefly needs twice its size."""
+"""By default messages get a third of the available memory."""
 _MEASUREMENTS: Final = 16
 """One measurement grants at most the limit divided by this number.
 
@@ -30,7 +38,7 @@ class MemoryBudget:
     process may use. For both, 0 means unlimited.
     """
 
-    __slots__ = ("headroom", "held", "limit", "process_limit", "queued")
+    __slots__ = ("headroom", "held", "limit", "max_message_size", "process_limit", "queued", "store_overhead")
 
     def __init__(self, configured: int | None, available: int) -> None:
         default = available // DEFAULT_SHARE or maxsize
@@ -40,12 +48,16 @@ class MemoryBudget:
 
         It is at least the default limit, so that a small configured ``limit`` does not restrict the index.
         """
+        self.max_message_size = min(self.limit, self.process_limit // 2) if self.limit < maxsize else maxsize
+        """Receiving, storing or dead-lettering a message briefly needs up to three times its size beside the budget."""
         self.queued = 0
         """Bytes of messages that exist only in memory, at the last measurement."""
+        self.store_overhead = 0
+        """Bytes that the store cannot free on demand, at the last measurement."""
         self.held = 0
         """Bytes of messages in open transactions or waiting at frozen exchanges."""
         self.headroom = 0
-        """Bytes that may still arrive before the next measurement. Incoming links subtract each message from it."""
+        """Bytes that may still arrive before the next measurement. Each message subtracts the most that it can cost."""
 
     def admit(self, size: int, queued: int, store_overhead: int, *, stored: bool) -> bool:
         """Record a measurement, grant new headroom and return whether a message of ``size`` bytes fits.
@@ -54,7 +66,7 @@ class MemoryBudget:
         store cannot free. ``stored`` means that the message will be written to disk. It then need only fit
         ``process_limit``, because its body can be dropped from memory later.
         """
-        self.queued = queued
+        self.queued, self.store_overhead = queued, store_overhead
         used = queued + self.held + size + MESSAGE_OVERHEAD
         free_in_process = self.process_limit - used - store_overhead
         self.headroom = min(self.limit - used, free_in_process, self.limit // _MEASUREMENTS)

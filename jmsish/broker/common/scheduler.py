@@ -79,13 +79,15 @@ class JobScheduler:
 
 
 _MIN_COMPACT_SIZE = 64
+_CLOCK_TOLERANCE = 1.0
+"""Seconds by which the clock may go back without affecting timers."""
 
 
 class TimerTarget(Protocol):
     """An object that timers call back."""
 
     def on_timer(self, now: float) -> None:
-        """Handle a timer. ``now`` is at or after the requested time."""
+        """Handle a timer. ``now`` is at or after the requested time, unless the clock was set back."""
 
 
 class CallbackTimer:
@@ -125,6 +127,7 @@ class Timers:
         self._numbers = count()
         self._targets: dict[int, TimerTarget] = {}
         self._by_target: dict[TimerTarget, set[int]] = {}
+        self._last_time, self._last_number = 0.0, 0
 
     def __len__(self) -> int:
         """Return the heap size, including cancelled timers."""
@@ -145,6 +148,16 @@ class Timers:
         """Cancel all timers of a target."""
         for number in self._by_target.pop(target, ()):
             del self._targets[number]
+
+    def follow_clock(self, now: float) -> bool:
+        """If the clock was set back since the last call, move the older timers back with it and return True."""
+        step, first_new = self._last_time - now, self._last_number
+        self._last_time, self._last_number = now, next(self._numbers)
+        if step <= _CLOCK_TOLERANCE:
+            return False
+        self._heap[:] = [(due - step if number < first_new else due, number) for due, number in self._heap]
+        heapify(self._heap)
+        return True
 
     def fire_due(self, now: float) -> float | None:
         """Call every target that is due and return the next deadline."""

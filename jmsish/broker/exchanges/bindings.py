@@ -32,7 +32,9 @@ def target_id(target: Queue | Exchange | Binding) -> str:
 class ActiveBinding:
     """A binding with the queue or exchange that it routes to (its *target*), its filter and its message counter."""
 
-    __slots__ = ("accepts", "sole_match", "options", "binding", "counted", "exchange", "node", "queue", "target")
+    __slots__ = (
+        "accepts", "binding", "counted", "exchange", "is_filtered", "node", "options", "queue", "sole_match", "target",
+    )  # fmt: skip
 
     def __init__(
         self, binding: Binding, target: Queue | Exchange, options: BindingOptions, accepts: BindingFilter | None
@@ -47,6 +49,8 @@ class ActiveBinding:
         self.options = options
         self.accepts = _combine_filters(accepts, options.selects)
         """The binding's filter, or None to accept every message that matches the binding's key or headers."""
+        self.is_filtered = accepts is not None
+        """Whether ``accepts`` includes the filter of a subscription."""
         self.counted = 0
         """Matched messages, excluding hits that a Match has not flushed yet."""
         self.sole_match: Match | None = None

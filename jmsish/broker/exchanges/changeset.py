@@ -28,14 +28,13 @@ class ChangeSet:
     The caller must prevent other changes to the exchange until the commit, for example with a freeze.
     """
 
-    __slots__ = ("_added", "_base", "_removed", "_targets", "exchange", "table")
+    __slots__ = ("_added", "_base", "_removed", "exchange", "table")
 
     def __init__(self, exchange: Exchange) -> None:
         self.exchange = exchange
         self._base = self.table = exchange.table
         self._added: list[ActiveBinding] = []
         self._removed: list[ActiveBinding] = []
-        self._targets: dict[str, None] = {}
 
     # --- changes by target object
 
@@ -47,8 +46,11 @@ class ChangeSet:
         arguments: Mapping[str, Any] | None = None,
         *,
         replace: bool = False,
+        displace: bool = True,
     ) -> bool:
         """Stage a binding and return whether anything changed.
+
+        Without ``displace``, an exclusive binding leaves the others with its key in place, as recovery requires.
 
         Raises:
             ValueError: The key or arguments are invalid, or the binding exists with different arguments and
@@ -61,7 +63,7 @@ class ChangeSet:
             if node.deleted:
                 raise InvalidDestinationError(f"the {node.kind} {node.name!r} was deleted")
         existing = self.table.find(target_id(target), key)
-        changed = options.exclusive and self._remove_others(key, target_id(target))
+        changed = displace and options.exclusive and self._remove_others(key, target_id(target))
         if existing is not None:
             if existing.options == options:
                 return changed
@@ -76,7 +78,6 @@ class ChangeSet:
         active = ActiveBinding(binding, target, options, accepts)
         self.table = self.table.bind(active)
         self._added.append(active)
-        self._targets[active.target] = None
         return True
 
     def _remove_others(self, key: str, target: str) -> bool:
@@ -92,7 +93,6 @@ class ChangeSet:
     def _remove(self, active: ActiveBinding) -> None:
         self.table = self.table.unbind(active)
         self._removed.append(active)
-        self._targets[active.target] = None
 
     def unbind(self, target: Queue | Exchange, key: str = "") -> bool:
         """Stage the removal of a binding and return whether it existed.
@@ -111,7 +111,6 @@ class ChangeSet:
         if bindings:
             self.table = self.table.unbind_all(bindings)
             self._removed += bindings
-            self._targets[target] = None
 
     def unbind_deleted(self, target: str) -> bool:
         """Remove the bindings of a deleted target and return whether this change set had added any of them.
@@ -129,11 +128,11 @@ class ChangeSet:
 
     def savepoint(self) -> Savepoint:
         """Return a savepoint of the changes staged so far, for `roll_back_to`."""
-        return self.table, len(self._added), len(self._removed), dict(self._targets)
+        return self.table, len(self._added), len(self._removed)
 
     def roll_back_to(self, savepoint: Savepoint) -> None:
         """Discard the changes made since a savepoint."""
-        self.table, added, removed, self._targets = savepoint
+        self.table, added, removed = savepoint
         del self._added[added:], self._removed[removed:]
 
     # --- changes by target name
@@ -198,14 +197,14 @@ class ChangeSet:
             return
         exchange.table = table
         base.retire()
-        exchange.registry.reindex(exchange, self._targets)
+        exchange.registry.reindex(exchange, self._added + self._removed)
         if exchange.last is not None:
             for active in self._added:
                 if table.find(active.target, active.binding.key) is active:
                     exchange.send_initial(active, base)
         for active in self._removed:
             active.retire()
-        self._base, self._added, self._removed, self._targets = table, [], [], {}
+        self._base, self._added, self._removed = table, [], []
         if not table.size:
             exchange.registry.delete_if_unused(exchange)
 

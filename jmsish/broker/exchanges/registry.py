@@ -6,7 +6,7 @@ A binding's *target* is the queue or exchange that it routes to. A *target id* i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ from jmsish.broker.config.bindings import DIRECT
 from jmsish.broker.config.exchanges import AMQ_TOPIC, PREDECLARED, check_name, check_type
 from jmsish.broker.config.root import BrokerConfig
 from jmsish.broker.config.settings import ExchangeSettings
-from jmsish.broker.exchanges.bindings import target_id
+from jmsish.broker.exchanges.bindings import ActiveBinding, target_id
 from jmsish.broker.exchanges.exchange import Exchange, NamelessExchange
 from jmsish.broker.exchanges.tables import TABLES
 from jmsish.broker.queues.queue import Queue
@@ -37,12 +37,16 @@ class ExchangeRegistry:
         self.frozen: dict[Exchange, None] = {}
         """The frozen exchanges. They may have uncommitted bindings, which ``_by_target`` does not list yet."""
         self.queues: Mapping[str, Queue] = {} if queues is None else queues
-        self.on_change: Callable[[Exchange, Iterable[str] | None], None] = lambda exchange, targets: None
+        self.on_change: Callable[[Exchange, Sequence[ActiveBinding] | None], None] = lambda exchange, bindings: None
         """Notifies the store that an exchange has changed.
 
-        The second argument is None if the exchange was created or its settings were changed. Otherwise it holds the ids
-        of the targets whose bindings changed: all of them if the exchange was deleted.
+        The second argument is None if the exchange was created or its settings were changed. Otherwise it holds the
+        bindings that were added or removed: all of them if the exchange was deleted.
         """
+        self.on_delete: Callable[[Queue | Exchange], None] = lambda node: None
+        """Notifies the store that a queue or exchange was deleted."""
+        self.auto_deletes = True
+        """False during recovery, when an exchange only seems unused."""
         self.nameless = NamelessExchange(NAMELESS, DIRECT, _DURABLE, self)
         for name, type in PREDECLARED.items():
             self.create(name, type, _DURABLE)
@@ -125,11 +129,10 @@ class ExchangeRegistry:
             del self._by_name[exchange.name]
         exchange.deleted = True
         bindings = list(exchange.table)
-        targets = dict.fromkeys(binding.target for binding in bindings)
         for binding in bindings:
             binding.retire()
         exchange.table = TABLES[exchange.type]()
-        self.reindex(exchange, targets)
+        self.reindex(exchange, bindings)
         for other in list(exchange.alternate_of):
             other.apply_settings(replace(other.settings, alternate=None))
         if exchange.alternate is not None:
@@ -140,14 +143,15 @@ class ExchangeRegistry:
 
     def unbind_everywhere(self, target: Queue | Exchange) -> None:
         """Remove all bindings to a deleted queue or exchange."""
+        self.on_delete(target)
         for exchange in (*self._by_target.pop(target_id(target), ()), *self.frozen):
             exchange.unbind_all(target_id(target))
 
-    def reindex(self, exchange: Exchange, targets: Iterable[str]) -> None:
-        """Call ``on_change`` and update ``_by_target`` after the exchange's bindings to these targets have changed."""
-        self.on_change(exchange, targets)
-        for target in targets:
-            if exchange.table.for_target(target):
+    def reindex(self, exchange: Exchange, bindings: Sequence[ActiveBinding]) -> None:
+        """Call ``on_change`` and update ``_by_target`` after these bindings of the exchange were added or removed."""
+        self.on_change(exchange, bindings)
+        for target in dict.fromkeys(binding.target for binding in bindings):
+            if exchange.table.has_target(target):
                 self._by_target.setdefault(target, {})[exchange] = None
                 continue
             exchanges = self._by_target.get(target)
@@ -158,5 +162,5 @@ class ExchangeRegistry:
 
     def delete_if_unused(self, exchange: Exchange) -> None:
         """Delete an auto-delete exchange that is no longer in use."""
-        if exchange.settings.auto_delete and not exchange.deleted and not exchange.is_used:
+        if exchange.settings.auto_delete and self.auto_deletes and not exchange.deleted and not exchange.is_used:
             self.remove(exchange)

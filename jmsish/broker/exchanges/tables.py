@@ -55,6 +55,9 @@ class BindingTable:
         keys = self._targets.get(target)
         return None if keys is None else keys.get(key)
 
+    def has_target(self, target: str) -> bool:
+        return self._targets.get(target) is not None
+
     def for_target(self, target: str) -> list[ActiveBinding]:
         """Return the bindings of a target id."""
         keys = self._targets.get(target)

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from jmsish.broker.common.errors import Rejection, Unroutable
-from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
+from jmsish.broker.common.memory_budget import INDEX_BYTES, MAX_OVERHEAD, MESSAGE_OVERHEAD
 from jmsish.broker.common.topic_trie import MAX_WORDS, has_too_many_words
 from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.exchanges.exchange import DISCARD, RELEASE, Exchange
@@ -258,14 +258,16 @@ class IncomingLink:
             target: Sink
             if queue is None:
                 target = self._find_target(delivery, arrival)
-                if not isinstance(target, TargetQueues):
+                if isinstance(target, TargetQueues):
+                    self.memory.headroom -= len(target.queues) * MAX_OVERHEAD
+                else:
                     self._check_capacity(target, delivery, arrival)
             else:
                 target = queue
                 if queue.limited or queue.deleted:
                     self._check_capacity(queue, delivery, arrival)
             memory = self.memory
-            memory.headroom -= len(payload) + MESSAGE_OVERHEAD
+            memory.headroom -= len(payload) + MAX_OVERHEAD
             if memory.headroom < 0:
                 self._check_memory(target, payload)
         except ValueError as error:
@@ -409,11 +411,15 @@ class IncomingLink:
 
     def _enlist(self, transaction: Transaction, target: Sink, arrival: int | Arrival, delivery: Delivery) -> None:
         transaction.posts.append((target, arrival, delivery.payload))
-        size = len(delivery.payload) + MESSAGE_OVERHEAD
+        copies = 1 if isinstance(target, Queue) else max(1, len(target.live_queues))
+        # Charge now what the commit can need in each queue, because a commit is not refused for lack of memory.
+        overhead = 0 if isinstance(arrival, int) else MAX_OVERHEAD - INDEX_BYTES
+        if self._store is not None and self._store.stores(target, delivery.payload):
+            overhead += 2 * INDEX_BYTES  # its record is in memory until the sync
+        size = len(delivery.payload) + MESSAGE_OVERHEAD + copies * overhead
         transaction.memory_size += size
         self.memory.held += size
-        if not isinstance(target, Queue):
-            transaction.copies += max(0, len(target.live_queues) - 1)
+        transaction.copies += copies - 1
         transaction.record_activity()
         if not (delivery.remote_settled or self.ended):
             self._answer_in_transaction(transaction, delivery, ACCEPTED)
@@ -495,8 +501,10 @@ class IncomingLink:
 
         The effect on a transaction is as in :meth:`reject`. An aborted delivery is not part of one.
         """
-        if self._link.max_message_size == self.memory.limit:
-            error = replace(error, description=f"{error.description}: limits.max_memory is {self.memory.limit} bytes")
+        memory = self.memory
+        if self._link.max_message_size == memory.max_message_size:
+            detail = f"limits.max_memory is {memory.limit} bytes, which allows messages of {memory.max_message_size}"
+            error = replace(error, description=f"{error.description}: {detail}")
         state = delivery.remote_state
         transaction = None
         if isinstance(state, TransactionalState) and not delivery.aborted:
@@ -514,7 +522,7 @@ class IncomingLink:
 
     def _park(self, delivery: Delivery, arrival: int | Arrival, closed: GateClosed) -> None:
         """Park a message at the frozen exchange on its route."""
-        self.memory.headroom -= len(delivery.payload) + MESSAGE_OVERHEAD
+        self.memory.headroom -= len(delivery.payload) + MAX_OVERHEAD
         if self.memory.headroom < 0:
             try:
                 self._connection.broker.check_memory(len(delivery.payload), stored=False)

@@ -327,7 +327,7 @@ class _Timeout:
         connection = transaction.connection
         if connection.transactions.get(transaction.id) is not transaction:
             return
-        if self._idle and transaction.last_activity + self._seconds > now:
+        if self._idle and transaction.last_activity <= now < transaction.last_activity + self._seconds:
             connection.broker.call_at(transaction.last_activity + self._seconds, self)
             return
         state = "idle" if self._idle else "open"

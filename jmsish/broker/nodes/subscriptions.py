@@ -24,6 +24,7 @@ from jmsish.broker.common.scheduler import TimerService
 from jmsish.broker.common.selectors import parse_selector
 from jmsish.broker.config.exchanges import AMQ_TOPIC
 from jmsish.broker.config.settings import QueueSettings
+from jmsish.broker.exchanges.bindings import BindingFilter
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.nodes.filters import DEFAULT_KEYS, SubscriptionBinding
@@ -120,6 +121,11 @@ class Subscription:
         self.due = 0.0
         """When ``timeout`` runs out and the subscription is deleted, or 0 if it has not expired."""
 
+    @property
+    def filter(self) -> BindingFilter | None:
+        """The filter for the subscription's own bindings, or None if it takes every message."""
+        return None if self.selects is None and not self.spec.no_local else self.accepts
+
     def accepts(self, payload: bytes, count: int, origin: object) -> bool:
         """Return whether to enqueue a message. JMS applies a subscription's selector on arrival."""
         if self.spec.no_local and self._is_local(origin):
@@ -161,7 +167,7 @@ class Subscription:
 
     def on_timer(self, now: float) -> None:
         """Delete the subscription if its retention period has ended."""
-        if self.due and self.due <= now and not self.queue.deleted:
+        if self.due and not self.queue.deleted:
             self.registry.delete(self)
 
 
@@ -235,6 +241,10 @@ class Subscriptions:
                 self.delete(superseded)
             subscription = self._create(queue_name, name, client_id, spec, selects)
             subscription.durable, subscription.shared = durable, shared
+            changes = spec.exchange.changes()
+            for binding in spec.bindings:
+                changes.bind(subscription.queue, binding.key, subscription.filter, binding.arguments)
+            changes.commit()
         subscription.source = source
         subscription.queue.definition_changed()
         if not durable:
@@ -244,7 +254,7 @@ class Subscriptions:
     def restore(
         self, queue_name: str, name: str, client_id: str | None, spec: SubscriptionSpec, source: Source, shared: bool
     ) -> Queue:
-        """Recreate a durable subscription at start-up and return its queue."""
+        """Recreate a durable subscription at start-up, without its bindings, and return its queue."""
         selector = parse_selector(spec.selector)
         subscription = self._create(
             queue_name, name, client_id, spec, None if selector is None else predicate(selector)
@@ -314,11 +324,6 @@ class Subscriptions:
         queue = self._registry.create_reserved(queue_name)
         subscription = self._by_queue[queue_name] = Subscription(self, name, client_id, spec, queue)
         subscription.selects = selects
-        accepts = None if selects is None and not spec.no_local else subscription.accepts
-        changes = spec.exchange.changes()
-        for binding in spec.bindings:
-            changes.bind(queue, binding.key, accepts, binding.arguments)
-        changes.commit()
         return subscription
 
     # --- lookup by name

@@ -6,31 +6,35 @@ Each description is a *definition*: a JSON value that is stored under a kind and
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
-from typing import Any, Final
+from typing import Any
 
 from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.common.names import SUBSCRIPTION, TEMPORARY
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import QueueSettings
-from jmsish.broker.exchanges.bindings import target_id
+from jmsish.broker.exchanges.bindings import ActiveBinding, target_id
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.persistence.journal import Journal
-from jmsish.broker.persistence.queue import DELIVERED, QUEUE, StoredQueue
+from jmsish.broker.persistence.queue import StoredQueue
 from jmsish.broker.queues.queue import Queue, QueueHost
-from jmsish.broker.store_records import DefinitionKey
+from jmsish.broker.store_records import (
+    BINDING,
+    BROKER,
+    CONFIGURED_BINDINGS,
+    CONFIGURED_SETTINGS,
+    DELIVERED,
+    DELIVERED_MOVES,
+    EXCHANGE,
+    LAST_QUEUE_ID,
+    QUEUE,
+    DefinitionKey,
+)
 from jmsish.codec.encoder import encode
 from jmsish.errors import IllegalStateError
-
-# Kinds of definition, and the names used with BROKER. They are part of the file format.
-EXCHANGE: Final = "exchange"
-BINDINGS: Final = "bindings"
-BROKER: Final = "broker"
-LAST_QUEUE_ID: Final = "last_queue_id"
-CONFIGURED_BINDINGS: Final = "configured_bindings"
 
 
 class Catalog:
@@ -42,6 +46,9 @@ class Catalog:
     def __init__(self, config: BrokerConfig, memory: MemoryBudget, definitions: Mapping[DefinitionKey, Any]) -> None:
         self.journal = Journal(memory, self._describe)
         self.configured_bindings: list[list[Any]] = []
+        """The configured bindings that have been applied. Those of a deleted node are not, so they return with it."""
+        self.configured_settings = _describe_configured_settings(config)
+        """The configured settings that have been applied, by ``kind:name``."""
         self._non_durable = set(config.non_durable_queues)
         self._stored_ids = {name: value.get("id", 0) for (kind, name), value in definitions.items() if kind == QUEUE}
         self._last_queue_id: int = definitions.get((BROKER, LAST_QUEUE_ID), 0)
@@ -51,15 +58,30 @@ class Catalog:
     def attach(self, nodes: NodeRegistry) -> None:
         """Start recording changes to the nodes. Call this before recovery, while only the configured nodes exist."""
         self.nodes = nodes
-        nodes.exchanges.on_change = self._exchange_changed
+        nodes.exchanges.on_change, nodes.exchanges.on_delete = self._exchange_changed, self._node_deleted
         for exchange in nodes.exchanges:
             configured = nodes.config.exchanges.get(exchange.name)
             if configured is not None and "durable" not in configured.settings:
                 exchange.apply_settings(replace(exchange.settings, durable=True))
             self._exchange_changed(exchange, None)
-            self._exchange_changed(exchange, {active.target for active in exchange.table})
+            self._exchange_changed(exchange, list(exchange.table))
             self.configured_bindings += [_describe_configured(active.binding) for active in exchange.table]
         self.journal.define(BROKER, CONFIGURED_BINDINGS)
+        self.journal.define(BROKER, CONFIGURED_SETTINGS)
+
+    def _node_deleted(self, node: Queue | Exchange) -> None:
+        if not _can_be_durable(node.name):
+            return
+        target = target_id(node)
+        for exchange in self.nodes.exchanges.frozen:  # these keep the node's bindings until the freeze ends
+            self._exchange_changed(exchange, exchange.table.for_target(target))
+        kept = [item for item in self.configured_bindings if target not in (f"{EXCHANGE}:{item[0]}", item[1])]
+        if len(kept) != len(self.configured_bindings):
+            self.configured_bindings = kept
+            self.journal.define(BROKER, CONFIGURED_BINDINGS)
+        for subscription in self.nodes.subscriptions if isinstance(node, Exchange) else ():
+            if subscription.spec.exchange is node:
+                subscription.queue.definition_changed()
 
     # --- queues
 
@@ -99,23 +121,18 @@ class Catalog:
 
     # --- exchanges
 
-    def _exchange_changed(self, exchange: Exchange, targets: Iterable[str] | None) -> None:
-        """Record that an exchange has changed.
-
-        ``targets`` lists the queues and exchanges, as ``kind:name``, whose bindings have changed. It is None if the
-        exchange's own settings have changed.
-        """
+    def _exchange_changed(self, exchange: Exchange, bindings: Sequence[ActiveBinding] | None) -> None:
+        """Record that these bindings were added or removed, or with None, that the exchange's settings have changed."""
         if not _can_be_durable(exchange.name):
             return
-        if targets == ():
+        if bindings == ():
             # A repeated request changes nothing. Its response must still wait for a sync, because the change made by
             # the first request may not be on disk yet.
             self.journal.version += 1
-        # Non-durable subscribers come and go without touching the disk.
-        named = [target for target in targets or () if _can_be_durable(target.partition(":")[2])]
-        for target in named:
-            self.journal.define(BINDINGS, json.dumps([exchange.name, target]))
-        if targets is None or exchange.deleted:
+        for active in bindings or ():
+            if _can_be_durable(active.node.name):  # non-durable subscribers come and go without touching the disk
+                self.journal.define(BINDING, json.dumps([exchange.name, active.target, active.binding.key]))
+        if bindings is None or exchange.deleted:
             self.journal.define(EXCHANGE, exchange.name)
             if exchange.settings.sequence and not exchange.deleted:
                 self._sequences[exchange] = exchange.sequence
@@ -138,21 +155,32 @@ class Catalog:
         """Return the current value of a definition, or None if it should not exist."""
         kind, name = key
         if kind == BROKER:
-            return self._last_queue_id if name == LAST_QUEUE_ID else self.configured_bindings
-        if kind == BINDINGS:
-            exchange_name, target = json.loads(name)
+            return self._describe_broker(name)
+        if kind == BINDING:
+            exchange_name, target, binding_key = json.loads(name)
             exchange = self.nodes.exchanges.get(exchange_name)
-            bindings = () if exchange is None else exchange.table.for_target(target)
-            return [[active.binding.key, _to_hex(active.binding.arguments)] for active in bindings] or None
+            active = None if exchange is None else exchange.table.find(target, binding_key)
+            if active is None or active.node.deleted:
+                return None
+            return {"arguments": _to_hex(active.binding.arguments), "filtered": active.is_filtered}
         if kind == EXCHANGE:
             exchange = self.nodes.exchanges.get(name)
             if exchange is None or not exchange.settings.durable:
                 return None
             return {"type": exchange.type, "settings": asdict(exchange.settings), "sequence": exchange.sequence}
         queue = self.nodes.queues.get(name)
-        if not isinstance(queue, StoredQueue) or not queue.id:
+        if kind not in (QUEUE, DELIVERED) or not isinstance(queue, StoredQueue) or not queue.id:
             return None
         return (queue.delivery_mark or None) if kind == DELIVERED else self._describe_queue(queue)
+
+    def _describe_broker(self, name: str) -> Any:
+        if name == DELIVERED_MOVES:
+            return sorted(self.journal.moves.delivered) or None
+        return {
+            LAST_QUEUE_ID: self._last_queue_id,
+            CONFIGURED_BINDINGS: self.configured_bindings,
+            CONFIGURED_SETTINGS: self.configured_settings,
+        }.get(name)
 
     def _describe_queue(self, queue: StoredQueue) -> dict[str, Any]:
         settings = asdict(queue.settings)
@@ -169,6 +197,7 @@ class Catalog:
                 "shared": subscription.shared,
                 "exchange": spec.exchange.name,
                 "exchange_type": spec.exchange.type,
+                "exchange_deleted": spec.exchange.deleted,
                 "bindings": [[binding.key, _to_hex(binding.arguments)] for binding in spec.bindings],
                 "selector": spec.selector,
                 "no_local": spec.no_local,
@@ -183,6 +212,17 @@ def _can_be_durable(name: str) -> bool:
 
 def _describe_configured(binding: Binding) -> list[Any]:
     return [binding.exchange, target_id(binding), binding.key, _to_hex(binding.arguments)]
+
+
+def _describe_configured_settings(config: BrokerConfig) -> dict[str, Any]:
+    """Describe the configured nodes. Defaults are left out, so that a release with a new setting sees no edit."""
+    defaults, described = asdict(QueueSettings()), {}
+    for name, settings in config.queues.items():
+        values = {key: value for key, value in asdict(settings).items() if value != defaults[key]}
+        described[f"{QUEUE}:{name}"] = values | {"durable": name not in config.non_durable_queues}
+    for name, exchange in config.exchanges.items():
+        described[f"{EXCHANGE}:{name}"] = dict(exchange.settings)
+    return described
 
 
 def _to_hex(arguments: Mapping[str, Any] | None) -> str | None:

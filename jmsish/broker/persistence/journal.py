@@ -4,10 +4,11 @@ There are two kinds of write:
 
 * An *operation* is a send or commit. It takes effect only after it is synced, so a failed write can reject it.
 * Everything else, such as an acknowledgement or a move to the dead-letter queue, takes effect at once. Its write is
-  retried until it succeeds.
+  retried until it succeeds. A move that does not fit is postponed, so that it holds up nothing else (see `moves`).
 
 The driver takes the pending work in *batches*, and only between broker calls, so the changes of one call are atomic on
-disk. One batch is in flight at a time, and everything that arrives meanwhile shares the next sync.
+disk, except that a large batch without operations is written in pieces. One batch is in flight at a time, and
+everything that arrives meanwhile shares the next sync.
 
 The store holds *bodies* (encoded messages), *records* (one per message and queue) and *definitions* (descriptions of
 queues, exchanges and other durable state). A write is *synced* once it has been flushed to disk.
@@ -17,15 +18,17 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from jmsish.broker.common.memory_budget import MemoryBudget
-from jmsish.broker.store_records import Changes, DefinitionKey
+from jmsish.broker.common.memory_budget import INDEX_BYTES, MemoryBudget
+from jmsish.broker.persistence.moves import PendingMoves
+from jmsish.broker.store_records import BROKER, DELIVERED_MOVES, Changes, DefinitionKey, MessageKey, MessageRecord
 
-INDEX_BYTES: Final = 450
-"""Bytes of memory that a stored message occupies while its body is only on disk."""
+_MAX_SHARED_RECORDS: Final = 5000
+"""More changed records than this, as after a purge, get a batch of their own, which can be written in pieces."""
 MAX_READ_BYTES: Final = 8 << 20
 """Bytes of bodies to read per batch. A single larger body is read alone."""
 _CACHE_OVERHEAD: Final = 150
@@ -69,6 +72,17 @@ class Operation:
 
 
 @dataclass(slots=True)
+class _Attempt:
+    """What a batch is to write beside the changes that have taken effect."""
+
+    operations: list[Operation] = field(default_factory=list)
+    waiters: list[tuple[Completion, bool]] = field(default_factory=list)
+    with_moves: bool = False
+    is_last: bool = False
+    """Whether the attempt's one operation has already failed together with other changes."""
+
+
+@dataclass(slots=True)
 class Batch:
     """One round of work for the driver: write ``changes``, then read the bodies in ``body_ids``.
 
@@ -79,8 +93,8 @@ class Batch:
     body_ids: list[int]
     applied: Changes
     """The part of ``changes`` that has already taken effect, and must be written again after a failure."""
-    operations: list[Operation]
-    waiters: list[tuple[Completion, bool]]
+    attempt: _Attempt
+    moves: list[int]
     loads: list[tuple[Body, bytes | None, Callable[[bytes], None]]]
 
 
@@ -103,7 +117,11 @@ class Journal:
 
         A request that increases this number must not be answered before the next sync.
         """
-        self.message_count = 0
+        self.index_size = 0
+        """Bytes of memory that the stored messages occupy, without their bodies."""
+        self.moves = PendingMoves()
+        self.origin: MessageKey | None = None
+        """The record that the next new body replaces; see :meth:`replacing`."""
         self.last_body_id = 0
         self._memory = memory
         self._describe = describe
@@ -111,11 +129,9 @@ class Journal:
         self._applied = Changes()
         self._operations: list[Operation] = []
         self._waiters: list[tuple[Completion, bool]] = []
-        self._retry: tuple[list[Operation], list[tuple[Completion, bool]]] | None = None
-        """What remains of a failed batch after its sends were rejected: other operations and ``after_sync`` callbacks.
-
-        They are retried in a batch without new sends, because those could make the write fail again and again.
-        """
+        self._attempts: deque[_Attempt] = deque()
+        """Work that was divided, for example after a failure. It goes before new sends, which could fail again."""
+        self._movers: list[Callable[[], None]] = []
         self._loads: deque[tuple[Body, Callable[[bytes], None]]] = deque()
         self._unwritten: dict[int, Body] = {}
         self._cache: OrderedDict[Body, None] = OrderedDict()
@@ -123,27 +139,57 @@ class Journal:
 
     # --- called by the broker
 
-    def changes(self) -> Changes:
-        """Return the ``Changes`` to which the caller should add a write.
-
-        These are the changes of ``operation`` if one is set, otherwise those that take effect without waiting for a
-        sync.
-        """
+    def write(self, key: MessageKey, record: MessageRecord | None) -> None:
+        """Write or delete a record: as part of ``operation`` if one is set, otherwise without waiting for a sync."""
         if self.operation is not None:
-            return self.operation.changes
-        self._wake()
-        return self._applied
+            self.operation.changes.messages[key] = record
+        elif key != self.origin:
+            if not (self.moves.by_body and self.moves.update(key, record)):
+                self._applied.messages[key] = record
+            self._wake()
 
     def add_body(self, payload: bytes) -> Body:
         """Schedule a body for writing. It stays in memory at least until then."""
-        shared = {} if self.operation is None else self.operation.bodies
-        body = shared.get(id(payload))
+        operation = self.operation
+        body = None if operation is None else operation.bodies.get(id(payload))
         if body is None:
             self.last_body_id += 1
-            body = shared[id(payload)] = Body(self.last_body_id, len(payload), payload)
-            self._unwritten[body.id] = body
-            self.changes().bodies[body.id] = payload
+            body = self._unwritten[self.last_body_id] = Body(self.last_body_id, len(payload), payload)
+            if operation is None:
+                self.moves.add(body.id, payload, self.origin)
+                self._wake()
+            else:
+                operation.bodies[id(payload)], operation.changes.bodies[body.id] = body, payload
         return body
+
+    @contextmanager
+    def replacing(self, key: MessageKey | None) -> Iterator[None]:
+        """Delete a record together with writing the body that the block adds, or by itself if the block adds none.
+
+        If the block raises before adding a body, the record stays, so that the next start finds the message.
+        """
+        last_body_id, self.origin = self.last_body_id, key
+        try:
+            yield
+        finally:
+            self.origin = None
+        if key is not None and self.last_body_id == last_body_id:
+            self.write(key, None)
+
+    def note_delivery(self, body: Body) -> bool:
+        """Note that a message is about to be delivered. Return whether that requires a sync first."""
+        move = self.moves.by_body.get(body.id)
+        if move is None:
+            return False
+        self.moves.delivered.update(key for key, record in move.messages.items() if record is None)
+        if self.moves.quota is None:
+            return False  # the delivery waits for the move itself, and _write_failed covers a failure
+        self.define(BROKER, DELIVERED_MOVES, administrative=False)
+        return True
+
+    def when_moves_fit(self, callback: Callable[[], None]) -> None:
+        """Call back once ``moves`` is no longer full."""
+        self._movers.append(callback)
 
     def release_body(self, body: Body) -> None:
         """Note that a record no longer refers to a body."""
@@ -181,7 +227,7 @@ class Journal:
     def trim_cache(self) -> None:
         """Drop the oldest cached bodies until the broker is within its memory budget."""
         memory = self._memory
-        free = memory.limit - memory.queued - memory.held - self.message_count * INDEX_BYTES
+        free = memory.limit - memory.queued - memory.held - max(self.index_size, memory.store_overhead)
         # Cap the cache at a quarter of the budget. The allocator seldom returns the memory of evicted bodies, so a
         # cache that once filled the whole budget would double the size of the process when the stored messages' own
         # overhead (``INDEX_BYTES`` each) later fills it too.
@@ -207,20 +253,32 @@ class Journal:
 
     # --- called by the driver
 
+    def retry_moves(self) -> None:
+        """Try the postponed moves again, because there may be space by now."""
+        if self.moves.quota == 0:
+            self.moves.quota = 1
+            self._wake()
+
     def take_batch(self) -> Batch | None:
         """Return the pending work, or None. :meth:`complete` must be called before the next batch is taken."""
-        self._idle = not (self._applied or self._operations or self._waiters or self._retry or self._loads)
+        moves = self.moves
+        pending = self._applied or self._operations or self._waiters or self._attempts or self._loads
+        self._idle = not (pending or moves.has_work)
         if self._idle:
             return None
-        applied = self._applied
+        applied, self._applied = self._applied, Changes()
+        for body_id in moves.cancel_unneeded(applied):
+            self._unwritten.pop(body_id).data = None
         applied.definitions = {key: self._describe(key) for key in applied.definitions}
-        operations, waiters = self._retry or (self._operations, self._waiters)
-        if self._retry is None:
-            self._operations, self._waiters = [], []
-        self._applied, self._retry = Changes(), None
-        batch = Batch(Changes(), [], applied, operations, waiters, [])
+        attempt = self._next_attempt(applied)
+        batch = Batch(Changes(), [], applied, attempt, moves.select() if attempt.with_moves else [], [])
         batch.changes.update(applied)
-        for operation in batch.operations:
+        batch.changes.divisible = not (attempt.operations or batch.moves)
+        for body_id in batch.moves:
+            batch.changes.update(moves.by_body[body_id])
+        for operation in attempt.operations:
+            if moves.by_body:
+                moves.prepare(operation.changes, batch.changes)
             batch.changes.update(operation.changes)
         size = 0
         while self._loads and size < MAX_READ_BYTES:
@@ -231,26 +289,30 @@ class Journal:
                 batch.body_ids.append(body.id)
         return batch
 
-    def complete(self, batch: Batch, error: str | None, bodies: Mapping[int, bytes] | None) -> None:
-        """Apply the result of a batch.
+    def _next_attempt(self, applied: Changes) -> _Attempt:
+        if not self._attempts:
+            postponing = self.moves.quota is not None
+            if len(applied.messages) > _MAX_SHARED_RECORDS:
+                self._attempts.append(_Attempt())
+            self._attempts.append(_Attempt(self._operations, self._waiters, with_moves=not postponing))
+            self._operations, self._waiters = [], []
+            if postponing and self.moves.quota:
+                self._attempts.append(_Attempt(with_moves=True))
+        return self._attempts.popleft()
+
+    def complete(self, batch: Batch, error: str | None, bodies: Mapping[int, bytes] | None) -> bool:
+        """Apply the result of a batch, and return whether the driver should take the next one without a pause.
 
         ``error`` is the reason why the write failed, or None. ``bodies`` is what was read, or None if reading failed.
         """
         if error is None:
-            for body_id, data in batch.changes.bodies.items():
-                self._add_to_cache(self._unwritten.pop(body_id), data)
-            for operation in batch.operations:
-                if operation.amended:
-                    self._applied.messages.update(operation.changes.messages)
-                _finish(operation, None)
-            for completion, _ in batch.waiters:
-                _call(completion, None)
+            self._written(batch)
         else:
             self._write_failed(batch, error)
         self.trim_cache()  # first, so that the bodies loaded below stay cached however small the budget is
         if bodies is None:
             self._loads.extendleft((body, callback) for body, _, callback in reversed(batch.loads))
-            return
+            return False
         for body, cached, callback in batch.loads:
             data = bodies.get(body.id, b"") if cached is None else cached
             if body.data is None:
@@ -258,24 +320,55 @@ class Journal:
                     _log.error("skipping stored message %d, which is damaged; run `jmsish store check`", body.id)
                 self._add_to_cache(body, data)
             _call(callback, data)
+        if self._movers and not self.moves.is_full:
+            movers, self._movers = self._movers, []
+            for mover in movers:
+                _call(mover)
+        return error is None or not batch.changes.divisible
+
+    def _written(self, batch: Batch) -> None:
+        for body_id, data in batch.changes.bodies.items():
+            self._add_to_cache(self._unwritten.pop(body_id), data)
+        if self.moves.by_body:
+            self.moves.written(batch.changes.bodies, self._applied)
+        for operation in batch.attempt.operations:
+            if self.moves.by_body:
+                for key, record in operation.changes.messages.items():
+                    self.moves.update(key, record)
+            if operation.amended:
+                self._applied.messages.update(operation.changes.messages)
+            _finish(operation, None)
+        for completion, _ in batch.attempt.waiters:
+            _call(completion, None)
 
     def _write_failed(self, batch: Batch, error: str) -> None:
-        """Handle a failed write.
-
-        If the batch has sends, reject them and retry the rest, which may still fit on a nearly full disk. If it has no
-        sends, fail all its operations.
-        """
+        """Retry without the part of the batch that is most likely not to fit: first moves, then sends, then commits."""
+        was_alone = batch.attempt.is_last or not batch.applied
         batch.applied.update(self._applied)
         self._applied = batch.applied
-        if batch.changes.has_sends:
-            self._retry = [operation for operation in batch.operations if not operation.bodies], batch.waiters
-            self._fail([operation for operation in batch.operations if operation.bodies], error)
-            return
-        self._waiters[:0] = [(completion, retry) for completion, retry in batch.waiters if retry]
-        self._fail(batch.operations, error)
-        for completion, retry in batch.waiters:
-            if not retry:
-                _call(completion, error)
+        operations, waiters, attempts = batch.attempt.operations, batch.attempt.waiters, self._attempts
+        if batch.moves:
+            self.moves.quota = len(batch.moves) // 2
+            if self.moves.delivered:
+                self.define(BROKER, DELIVERED_MOVES, administrative=False)
+            attempts.appendleft(_Attempt(operations, waiters))
+        elif batch.changes.has_sends:
+            attempts.appendleft(_Attempt([operation for operation in operations if not operation.bodies], waiters))
+            self._fail([operation for operation in operations if operation.bodies], error)
+        elif len(operations) == 1 and was_alone:
+            attempts.appendleft(_Attempt([], waiters))
+            self._fail(operations, error)
+        elif operations:
+            singles = [_Attempt([operation], is_last=True) for operation in operations]
+            attempts.extendleft(reversed([_Attempt(), *singles, _Attempt([], waiters)]))
+        else:  # nothing can be written, and nothing may overtake the changes that have taken effect
+            failed, self._attempts = [batch.attempt, *attempts], deque()
+            waiters = [waiter for attempt in failed for waiter in attempt.waiters]
+            self._waiters[:0] = [(completion, retry) for completion, retry in waiters if retry]
+            self._fail([operation for attempt in failed for operation in attempt.operations], error)
+            for completion, retry in waiters:
+                if not retry:
+                    _call(completion, error)
 
     def cancel_operations(self, reason: str) -> None:
         """Fail the sends and commits that are not part of a batch yet."""
@@ -295,9 +388,9 @@ def _finish(operation: Operation, error: str | None) -> None:
     operation.completions.clear()  # the callbacks refer to the operation, which would form a cycle
 
 
-def _call(callback: Callable[[Any], None], result: object) -> None:
+def _call(callback: Callable[..., None], *arguments: object) -> None:
     """Run a callback so that an error in it cannot strand the rest of the batch."""
     try:
-        callback(result)
+        callback(*arguments)
     except Exception:
         _log.exception("internal error after a store operation")

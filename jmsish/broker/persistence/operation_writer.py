@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from jmsish.broker.common.memory_budget import INDEX_BYTES
 from jmsish.broker.links.interfaces import LinkHost
 from jmsish.broker.links.transactions import Enlistment, Post, Sink, Transaction, enqueue, queues_of
 from jmsish.broker.persistence.catalog import Catalog
-from jmsish.broker.persistence.journal import INDEX_BYTES, Completion, Operation
+from jmsish.broker.persistence.journal import Completion, Operation
 from jmsish.broker.persistence.queue import StoredHistory, StoredQueue, is_persistent
 from jmsish.broker.queues.entries import ACQUIRED, DEAD
+from jmsish.broker.queues.memory import tracking_size
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec.states import Accepted, Modified, Rejected
 
@@ -35,7 +37,8 @@ class OperationWriter:
     @property
     def memory_size(self) -> int:
         """Bytes of memory that the store cannot free on demand: unsynced messages, and the index of stored ones."""
-        return self._unsynced_bytes + self._journal.message_count * INDEX_BYTES
+        index = self._journal.index_size + tracking_size(self._catalog.nodes.queues.values())
+        return self._unsynced_bytes + self._journal.moves.size + index
 
     def stores(self, target: Sink, payload: bytes) -> bool:
         """Return whether a message would be stored."""

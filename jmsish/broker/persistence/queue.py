@@ -10,31 +10,41 @@ position up to which messages may have been delivered.
 
 from __future__ import annotations
 
+import logging
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from sys import getsizeof
+from typing import Final, NamedTuple
 
-from jmsish.broker.common.memory_budget import MESSAGE_OVERHEAD
+from jmsish.broker.common.memory_budget import INDEX_BYTES, MESSAGE_OVERHEAD
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.persistence.journal import Body, Journal, Operation
 from jmsish.broker.queues.dead_letters import MAX_ERROR_CHARS
 from jmsish.broker.queues.entries import ACQUIRED, DEAD, Arrival, Block, Entry, History
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue, QueueHost
-from jmsish.broker.store_records import READY, REJECTED, SCHEDULED, MessageKey, MessageRecord
+from jmsish.broker.store_records import (
+    DELIVERED,
+    OVERFLOW,
+    QUEUE,
+    READY,
+    REJECTED,
+    SCHEDULED,
+    MessageKey,
+    MessageRecord,
+)
 from jmsish.codec.message import split_header
 from jmsish.codec.states import AmqpError
-
-# Kinds of definition. They are part of the file format.
-QUEUE: Final = "queue"
-DELIVERED: Final = "delivered"
 
 READ_AHEAD_BYTES: Final = 2 << 20
 """Bytes of bodies to load from disk at a time, for one consumer or one search through the queue."""
 _MAX_MARK_LEAD: Final = 1000
 """How many positions the delivery mark may run ahead of the messages that were delivered."""
 _NO_HISTORY: Final = History()
+
+_log = logging.getLogger("jmsish.broker")
 
 
 def is_persistent(payload: bytes) -> bool:
@@ -86,6 +96,15 @@ class _PendingSend:
     destination: StoredQueue
 
 
+class _Outbound(NamedTuple):
+    """A stored message that waits to be dead-lettered or forwarded to the expiry address."""
+
+    entry: Entry
+    history: StoredHistory
+    dead_letter: Callable[[], None] | None
+    """None if the message has expired."""
+
+
 class StoredQueue(Queue):
     """The class of every queue in a broker that has a store.
 
@@ -93,8 +112,9 @@ class StoredQueue(Queue):
     """
 
     __slots__ = (
-        "_loading", "_mark_generation", "_pending_sends", "_reserved_count", "_reserved_size", "_stored_count",
-        "_stored_size", "_synced_mark", "delivery_mark", "id", "journal", "last_position", "redirect_position",
+        "_loading", "_mark_generation", "_outbound", "_pending_sends", "_reserved_count", "_reserved_size",
+        "_stored_count", "_stored_size", "_synced_mark", "delivery_mark", "id", "journal", "last_position",
+        "redirect_position",
     )  # fmt: skip
 
     def __init__(
@@ -118,6 +138,8 @@ class StoredQueue(Queue):
         self._reserved_count = self._reserved_size = 0
         self._pending_sends: dict[_PendingSend, None] = {}
         self._loading = 0
+        self._outbound: deque[_Outbound] | None = None
+        """The messages that wait to be moved, in order. While there are any, a load or the journal will continue."""
 
     @property
     def is_stored(self) -> bool:
@@ -153,6 +175,8 @@ class StoredQueue(Queue):
             group = arrival.group if self.group_of is None else self.group_of(arrival.payload)
             body = self.journal.add_body(arrival.payload)
             history = StoredHistory(body, previous.count, previous.attempts, previous.expires, group)
+            if self.journal.origin in self.journal.moves.delivered:
+                history.count = history.count or 1
         else:
             return arrival
         self.last_position += 1
@@ -167,12 +191,12 @@ class StoredQueue(Queue):
         if not history.queue_id:
             history.queue_id = self.id
             history.body.records += 1
-        self.journal.changes().messages[history.key] = history.to_record(priority, due)
+        self.journal.write(history.key, history.to_record(priority, due))
 
     def record_rejection(self, entry: Entry, error: AmqpError | None) -> None:
         history = entry.history
         if isinstance(history, StoredHistory) and history.queue_id:
-            self.journal.changes().messages[history.key] = history.to_rejected_record(entry.block.level.priority, error)
+            self.journal.write(history.key, history.to_rejected_record(entry.block.level.priority, error))
 
     def delete_record(self, history: StoredHistory) -> None:
         """Delete a message's record from the store.
@@ -180,7 +204,7 @@ class StoredQueue(Queue):
         If the message may still be requeued, the caller must keep its bytes in ``entry.payload`` to store them again.
         """
         if history.queue_id:
-            self.journal.changes().messages[history.key] = None
+            self.journal.write(history.key, None)
             self.forget_record(history)
 
     def forget_record(self, history: StoredHistory) -> None:
@@ -199,7 +223,8 @@ class StoredQueue(Queue):
             self.size += size
             self._stored_size += size
             self._stored_count += change
-            self.journal.message_count += change
+            group_size = 0 if history.group_id is None else getsizeof(history.group_id)
+            self.journal.index_size += change * (INDEX_BYTES + group_size)
 
     def restore(self, record: MessageRecord, body: Body, *, maybe_delivered: bool) -> Entry | None:
         """Append a message at start-up. Return its entry only if it was rejected and still has to be dead-lettered."""
@@ -224,7 +249,8 @@ class StoredQueue(Queue):
         entry = block.slots[index]
         assert isinstance(entry, Entry)
         self._close(level, block, index)
-        self._delay_redelivery(entry, history, record.due)
+        latest = self.host.now() + self.settings.delay_after(record.attempts)  # the clock may have been set back
+        self._delay_redelivery(entry, history, min(record.due, latest))
         return None
 
     # --- enqueueing
@@ -255,6 +281,22 @@ class StoredQueue(Queue):
         assert isinstance(destination, StoredQueue)
         send.destination, send.arrival = destination, destination._store(send.arrival, scheduled=scheduled)
         destination._reserve(send.arrival, 1)
+        if destination.drops_head and isinstance(send.arrival.history, StoredHistory):
+            destination._announce_overflow(send.operation)
+
+    def _announce_overflow(self, operation: Operation) -> None:
+        """Store with a send that it may displace messages, whose deletion can be written only after the sync."""
+        if super()._overflows(self.depth, self.size):
+            operation.changes.definitions[OVERFLOW, self.name] = self._limits
+
+    def finish_overflow(self, limits: object) -> None:
+        """At start-up, drop the messages that a send displaced just before a crash, unless the limits have changed."""
+        if self.drops_head and limits == self._limits:
+            self._drop_overflow()
+
+    @property
+    def _limits(self) -> list[int]:
+        return [self.settings.max_messages, self.settings.max_octets]
 
     def reroute_pending_sends(self) -> None:
         # A redirect has begun or ended. Move the records of pending sends to their new queue now: if they moved only
@@ -286,13 +328,19 @@ class StoredQueue(Queue):
         del self._pending_sends[send]
         arrival, destination = send.arrival, send.destination
         destination._reserve(arrival, -1)
+        if error is None:
+            for key in send.operation.changes.definitions:
+                self.journal.define(*key, administrative=False)  # deletes the announcement of an overflow
         if error is None and not self.deleted:
+            dropped = destination.dropped
             if send.operation.amended and isinstance(arrival.history, StoredHistory):
                 destination._record_moved(arrival.history)
             if arrival.due:
                 self._delay(arrival)  # even if it is due by now, so that it cannot overtake earlier ones
             else:
                 destination.enqueue(arrival)
+            if destination.dropped != dropped and destination.id:
+                send.operation.needs_another_sync = True
             return
         if isinstance(arrival.history, StoredHistory):
             if error is None:
@@ -338,6 +386,9 @@ class StoredQueue(Queue):
 
     def with_payload(self, entry: Entry, action: Callable[[], None]) -> None:
         history = entry.history
+        if isinstance(history, StoredHistory) and entry.state == DEAD and not self.deleted:
+            self._move_out(_Outbound(entry, history, action))
+            return
         if entry.payload or not isinstance(history, StoredHistory):
             action()
             return
@@ -369,6 +420,73 @@ class StoredQueue(Queue):
 
         self.journal.load(body, loaded)
 
+    # --- moving messages to the dead-letter queue or the expiry address
+
+    def _move_out(self, message: _Outbound) -> None:
+        """Move a message in its turn. On a full disk that can take long, so it stops holding up consumers now."""
+        entry, history, dead_letter = message
+        if history.group is not None and self.groups is not None and entry.state in (ACQUIRED, DEAD):
+            self.groups.resolved(history.group)
+        history.group, entry.state = None, DEAD
+        if dead_letter is not None:
+            self.acquired -= 1
+            if self.handover_from and not self.acquired:
+                self.wake_if_waiting()
+        if self._outbound is None:
+            self._outbound = deque([message])
+            self._continue_moves()
+        else:
+            self._outbound.append(message)
+
+    def _continue_moves(self) -> None:
+        outbound = self._outbound
+        while outbound and not self.deleted:
+            entry, history, _ = outbound[0]
+            if self.journal.moves.is_full:
+                self.journal.when_moves_fit(self._continue_moves)
+                return
+            if history.queue_id and not entry.payload and history.body.data is None:
+                self._load_outbound(outbound)
+                return
+            try:
+                self._move(outbound.popleft())
+            except Exception:
+                _log.exception("cannot move a message out of the queue %r; the next start will try again", self.name)
+        self._outbound = None
+
+    def _load_outbound(self, outbound: deque[_Outbound]) -> None:
+        """Load the first few bodies into the cache, which keeps them until the next batch, and then continue."""
+        bodies: list[Body] = []
+        size = 0
+        for _, history, _ in outbound:
+            size += history.body.size + INDEX_BYTES
+            if bodies and size > READ_AHEAD_BYTES:
+                break
+            bodies.append(history.body)
+        first = outbound[0]
+
+        def loaded(data: bytes) -> None:
+            if first.entry.state == DEAD:  # otherwise it was purged
+                first.entry.payload = data
+            self._continue_moves()
+
+        for body in bodies[1:]:
+            self.journal.load(body, lambda data: None)
+        self.journal.load(bodies[0], loaded)
+
+    def _move(self, message: _Outbound) -> None:
+        entry, history, dead_letter = message
+        entry.payload = entry.payload or history.body.data or b""
+        if not entry.payload:
+            self.forget_record(history)  # a damaged message stays on disk for inspection
+        with self.journal.replacing(history.key if history.queue_id else None):
+            if dead_letter is None:
+                super()._expire(entry)
+            else:
+                self.acquired += 1
+                dead_letter()
+        entry.payload = b""
+
     # --- the delivery mark
 
     def mark_delivered(self, history: StoredHistory, credit: int) -> bool:
@@ -381,7 +499,8 @@ class StoredQueue(Queue):
             self.delivery_mark = mark
             self.journal.define(DELIVERED, self.name, administrative=False)
             self.journal.after_sync(partial(self._mark_synced, mark, self._mark_generation), retry=True)
-        return history.position <= self._synced_mark
+        needs_sync = self.journal.moves.by_body and self.journal.note_delivery(history.body)
+        return history.position <= self._synced_mark and not needs_sync
 
     def _record_moved(self, history: StoredHistory) -> None:
         """Make the delivery of a message wait until its new record is synced.
@@ -427,10 +546,14 @@ class StoredQueue(Queue):
         if not isinstance(history, StoredHistory) or self.deleted:
             super().replace_payload(entry, payload)
             return
-        self._discard(history)
-        entry.payload, history.body = payload, self.journal.add_body(payload)
+        priority, origin = entry.block.level.priority, history.key if history.queue_id else None
+        if origin is not None:  # if the new body is postponed, a restart finds this record
+            self.journal.write(origin, history.to_record(priority, 0.0)._replace(delivery_count=history.count + 1))
+        with self.journal.replacing(origin):
+            self._discard(history)
+            entry.payload, history.body = payload, self.journal.add_body(payload)
         self._account(history, 1)
-        self._write_record(history, entry.block.level.priority, history.due)
+        self._write_record(history, priority, history.due)
 
     def _discard(self, history: History | None) -> None:
         if isinstance(history, StoredHistory):
@@ -445,8 +568,8 @@ class StoredQueue(Queue):
         self.reset_mark_if_idle()
 
     def _expire(self, entry: Entry) -> None:
-        if self.settings.expiry_address:
-            self.with_payload(entry, partial(super()._expire, entry))
+        if self.settings.expiry_address and isinstance(entry.history, StoredHistory) and not self.deleted:
+            self._move_out(_Outbound(entry, entry.history, None))
         else:
             super()._expire(entry)
 
@@ -456,7 +579,11 @@ class StoredQueue(Queue):
 
     def purge(self) -> int:
         self.definition_changed()  # makes the response wait for the sync
-        return super().purge()
+        removed = super().purge()
+        while self._outbound and self.journal.moves.quota is not None:  # they wait for disk space, and occupy it
+            self._remove(self._outbound.popleft().entry)
+            removed += 1
+        return removed
 
     def clear(self) -> None:
         for _, history in self.messages(acquired=True):

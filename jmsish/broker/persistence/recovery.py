@@ -1,15 +1,15 @@
 """Rebuild a broker from its store at start-up, on top of what the configuration declares.
 
-Queues and exchanges that the configuration names get their settings from it. Bindings come from the store instead,
-except for those that were edited in the configuration since the last start. If the configuration always won, a
-configured binding that was replaced at run time would come back after a restart, next to its replacement.
+The store wins, except for the settings and bindings that were edited in the configuration since the last start. If the
+configuration always won, a restart would undo run-time changes: a configured binding that was replaced would come back
+next to its replacement.
 """
 
 from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
@@ -20,13 +20,28 @@ from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.filters import SubscriptionBinding
 from jmsish.broker.nodes.subscriptions import SubscriptionSpec
-from jmsish.broker.persistence.catalog import BINDINGS, BROKER, CONFIGURED_BINDINGS, EXCHANGE, Catalog
+from jmsish.broker.persistence.catalog import Catalog
 from jmsish.broker.persistence.journal import Body
-from jmsish.broker.persistence.queue import DELIVERED, QUEUE, StoredQueue
+from jmsish.broker.persistence.queue import StoredQueue
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.redirects import Redirects
-from jmsish.broker.queues.settlement import REJECTED, Settlement
-from jmsish.broker.store_records import MessageRecord, StoredState, StoreError
+from jmsish.broker.queues.settlement import REJECTED, TOO_MANY_ATTEMPTS, Settlement
+from jmsish.broker.store_records import (
+    BINDING,
+    BINDING_LIST,
+    BROKER,
+    CONFIGURED_BINDINGS,
+    CONFIGURED_SETTINGS,
+    DELIVERED,
+    DELIVERED_MOVES,
+    EXCHANGE,
+    GARBAGE,
+    OVERFLOW,
+    QUEUE,
+    MessageRecord,
+    StoredState,
+    StoreError,
+)
 from jmsish.codec.decoder import decode
 from jmsish.codec.termini import Source, to_terminus
 
@@ -44,23 +59,39 @@ class Recovery:
         self._redirects = redirects
         self._settlement = settlement
         self._bodies: dict[int, Body] = {}
+        self._applied_bindings = self._definitions.get((BROKER, CONFIGURED_BINDINGS), [])
+        self._applied_settings = self._definitions.get((BROKER, CONFIGURED_SETTINGS), {})
 
     def run(self) -> None:
+        catalog = self._catalog
+        if not (catalog.configured_settings or catalog.configured_bindings):
+            # A start without the configuration is not an edit of it.
+            catalog.configured_bindings, catalog.configured_settings = self._applied_bindings, self._applied_settings
+        self._nodes.exchanges.auto_deletes = False
         self._restore_exchanges()
         for name, value in self._of_kind(QUEUE).items():
             self._restore_queue(name, value)
         self._restore_bindings()
+        self._nodes.exchanges.auto_deletes = True
         self._restore_messages()
         for name in self._nodes.config.non_durable_queues:
             queue = self._nodes.queues[name]
+            if not self._is_edited(QUEUE, name):
+                continue
             if queue.depth or queue.peer is not None:
                 _log.warning("the queue %r stays durable, because it has stored messages or a redirect", name)
+                del catalog.configured_settings[f"{QUEUE}:{name}"]  # so that the next start tries again
             else:
-                self._catalog.set_durable(queue, False)
+                catalog.set_durable(queue, False)
         # Rewrite every definition from the broker's present state. This deletes those of nodes that were not restored,
-        # and each queue's delivery mark (the position up to which its messages may have been delivered).
+        # those of format 1, and each queue's delivery mark (the position up to which it may have delivered messages).
         for kind, name in self._definitions:
             self._journal.define(kind, name)
+
+    def _is_edited(self, kind: str, name: str) -> bool:
+        """Return whether the configuration has settings for a node that differ from those at the last start."""
+        configured = self._catalog.configured_settings.get(f"{kind}:{name}")
+        return configured is not None and configured != self._applied_settings.get(f"{kind}:{name}")
 
     def _of_kind(self, wanted: str) -> dict[str, Any]:
         return {name: value for (kind, name), value in self._definitions.items() if kind == wanted}
@@ -80,7 +111,7 @@ class Recovery:
         for name, value in stored.items():
             self._exchange(name, value["type"]).sequence = value["sequence"]
         for name, value in stored.items():  # now that all alternates exist
-            if name not in self._nodes.config.exchanges:
+            if not self._is_edited(EXCHANGE, name):
                 settings = dict(value["settings"])
                 if settings.get("alternate") and exchanges.get(settings["alternate"]) is None:
                     settings["alternate"] = None
@@ -91,10 +122,12 @@ class Recovery:
     def _restore_queue(self, name: str, value: dict[str, Any]) -> None:
         if value["id"] < 1:
             raise ValueError(f"the queue {name!r} has the id {value['id']}")
-        if name in self._nodes.queues:
+        if self._is_edited(QUEUE, name):
             return
         stored = value.get("subscription")
-        if stored is None:
+        if name in self._nodes.queues:
+            queue = self._nodes.queues[name]
+        elif stored is None:
             queue = self._nodes.create_reserved(name)
         elif stored["exchange"].startswith(TEMPORARY):
             return
@@ -104,7 +137,7 @@ class Recovery:
                 arguments = _from_hex(encoded)
                 criteria = None if arguments is None else Criteria.parse(arguments)
                 bindings.append(SubscriptionBinding(key, criteria, arguments))
-            exchange = self._exchange(stored["exchange"], stored["exchange_type"])
+            exchange = self._exchange_of_subscription(stored)
             spec = SubscriptionSpec(exchange, tuple(bindings), stored["selector"], stored["no_local"])
             source = to_terminus(_from_hex(stored["source"]))
             assert isinstance(source, Source)
@@ -112,9 +145,17 @@ class Recovery:
             queue = subscriptions.restore(name, stored["name"], stored["client_id"], spec, source, stored["shared"])
         queue.change(QueueSettings.from_mapping(value["settings"], f"the queue {name!r}"))
 
+    def _exchange_of_subscription(self, stored: dict[str, Any]) -> Exchange:
+        name, exchange_type = stored["exchange"], stored["exchange_type"]
+        stored_type = self._definitions.get((EXCHANGE, name), {}).get("type", exchange_type)
+        if not stored.get("exchange_deleted") and stored_type == exchange_type:
+            return self._exchange(name, exchange_type)
+        exchange = Exchange(name, exchange_type, ExchangeSettings(), self._nodes.exchanges)
+        exchange.deleted = True
+        return exchange
+
     def _restore_bindings(self) -> None:
-        before = set(map(tuple, self._definitions.get((BROKER, CONFIGURED_BINDINGS), ())))
-        now = set(map(tuple, self._catalog.configured_bindings))
+        before, now = set(map(tuple, self._applied_bindings)), set(map(tuple, self._catalog.configured_bindings))
         edited = {binding[:3] for binding in before ^ now}
         changes = {exchange.name: exchange.changes() for exchange in self._nodes.exchanges}
         for exchange_name, target, key, _ in before & now:
@@ -126,15 +167,32 @@ class Recovery:
                 and (kind, name) in self._definitions
             ):
                 changes[exchange_name].unbind(node, key)  # bound again below, unless it was removed at run time
-        for name, bindings in self._of_kind(BINDINGS).items():
-            exchange_name, target = json.loads(name)
+        for exchange_name, target, key, arguments, is_filtered in self._stored_bindings():
             node = self._node(target)
-            if node is not None and (EXCHANGE, exchange_name) in self._definitions:
-                for key, arguments in bindings:
-                    if (exchange_name, target, key) not in edited:
-                        changes[exchange_name].bind(node, key, None, _from_hex(arguments), replace=True)
+            if node is None or (exchange_name, target, key) in edited:
+                continue
+            subscription = self._nodes.subscriptions.of(node) if isinstance(node, Queue) else None
+            accepts = None
+            if subscription is not None and subscription.spec.exchange is self._nodes.exchanges.get(exchange_name):
+                if is_filtered is None:  # format 1 does not say
+                    normalise = subscription.spec.exchange.normalise_key
+                    is_filtered = any(normalise(binding.key) == key for binding in subscription.spec.bindings)
+                accepts = subscription.filter if is_filtered else None
+            elif (EXCHANGE, exchange_name) not in self._definitions:
+                continue
+            changes[exchange_name].bind(node, key, accepts, _from_hex(arguments), replace=True, displace=False)
         for change_set in changes.values():
             change_set.commit()
+
+    def _stored_bindings(self) -> Iterator[tuple[str, str, str, str | None, bool | None]]:
+        """Yield the exchange, target, key and arguments of each binding, and whether a subscription filters it."""
+        for name, bindings in self._of_kind(BINDING_LIST).items():
+            exchange_name, target = json.loads(name)
+            for key, arguments in bindings:
+                yield exchange_name, target, key, arguments, None
+        for name, value in self._of_kind(BINDING).items():
+            exchange_name, target, key = json.loads(name)
+            yield exchange_name, target, key, value["arguments"], value["filtered"]
 
     def _node(self, target: str) -> Queue | Exchange | None:
         kind, _, name = target.partition(":")
@@ -150,10 +208,16 @@ class Recovery:
                 continue
             for record in records:  # the queue was deleted while these were being written
                 self._body(record)
-                self._journal.changes().messages[record[:3]] = None
+                self._journal.write(record[:3], None)
         for queue in queues.values():
             self._restore_records(queue, ())
-        self._journal.last_body_id = max(self._bodies, default=0)
+        garbage = [body_id for body_ids in self._of_kind(GARBAGE).values() for body_id in body_ids]
+        for body_id in garbage:
+            self._journal.write((body_id, 0, 0), None)  # there is no such record, but this deletes an unused body
+        self._journal.last_body_id = max(max(self._bodies, default=0), max(garbage, default=0))
+        for body_id, queue_id, position in self._definitions.get((BROKER, DELIVERED_MOVES), ()):
+            if body_id in self._bodies:
+                self._journal.moves.delivered.add((body_id, queue_id, position))
 
     def _restore_records(self, queue: StoredQueue, records: Iterable[MessageRecord]) -> None:
         mark = self._definitions.get((DELIVERED, queue.name), 0)
@@ -165,8 +229,12 @@ class Recovery:
             queue.drops_head = False  # loading never discards, even if the limit has been lowered
             rejected = queue.restore(record, self._body(record), maybe_delivered=record.position <= mark)
             if rejected is not None:
-                self._settlement.mark_dead(queue, rejected, REJECTED, record.error)
+                is_exhausted = record.error is None and 0 < queue.settings.max_delivery_attempts <= record.attempts
+                self._settlement.mark_dead(
+                    queue, rejected, TOO_MANY_ATTEMPTS if is_exhausted else REJECTED, record.error
+                )
         queue.drops_head = drops_head
+        queue.finish_overflow(self._definitions.get((OVERFLOW, queue.name)))
         if redirect and queue.peer is None:
             self._redirects.divert(queue, self._nodes.queues[redirect["peer"]])
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from jmsish.broker.common.annotations import annotated, reset_header
+from jmsish.broker.common.annotations import annotated, reset_header, rewrite_head
 from jmsish.broker.queues.entries import Arrival, Entry, History
 from jmsish.codec.message import bare_offset, message_annotations_at, split_header
 from jmsish.codec.message.sections import read_expiry_and_group, without_expiry
@@ -78,7 +78,7 @@ def dead_letter(
     expiry = _expiry_of(payload, history)
     if expiry is not None:
         annotations[Symbol(EXPIRY)] = Timestamp(expiry)
-    encoded = annotated(without_expiry(reset_header(payload)), annotations)
+    encoded = rewrite_head(payload, lambda head: annotated(without_expiry(reset_header(head)), annotations))
     return Arrival(encoded, entry.block.level.priority)
 
 

@@ -17,8 +17,10 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
+from sys import getsizeof
 from typing import TYPE_CHECKING
 
+from jmsish.broker.common.memory_budget import GROUP_BYTES
 from jmsish.broker.queues.entries import GROUPED, Block, Level, Position
 from jmsish.codec.message.selectors import property_scanner
 
@@ -148,11 +150,12 @@ def group_reader(key: str) -> Reader | None:
 class Groups:
     """The groups of one queue."""
 
-    __slots__ = ("_count", "_heads", "_idle", "_queue", "by_id", "owned")
+    __slots__ = ("_count", "_heads", "_idle", "_queue", "_size", "by_id", "owned")
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self._count = 0
+        self._size = 0
         self.by_id: dict[str, Group] = {}
         self.owned: dict[Consumer, dict[Group, None]] = {}
         self._heads: dict[object, list[tuple[Position, int, Group]]] = {}
@@ -166,11 +169,35 @@ class Groups:
     def get_or_create(self, name: str) -> Group:
         group = self.by_id.get(name)
         if group is None:
+            self.compact()
             self._count += 1
+            self._size += GROUP_BYTES + getsizeof(name)
             group = self.by_id[name] = Group(name, self._count, self._queue)
         elif self._idle:
             self._idle.pop(group, None)
         return group
+
+    def _forget(self, group: Group) -> None:
+        if self.by_id.get(group.id) is group:
+            del self.by_id[group.id]
+            self._size -= GROUP_BYTES + getsizeof(group.id)
+
+    @property
+    def memory_size(self) -> int:
+        """Bytes of the groups that have messages. Idle ones are left out, because consuming would not free them."""
+        in_use = min(len(self.by_id) - len(self._idle), self._queue.depth)
+        return self._size * in_use // max(len(self.by_id), 1)
+
+    def compact(self) -> None:
+        """Forget the groups whose messages were purged or have expired, once they make up half of all groups."""
+        if len(self.by_id) <= _MIN_COMPACT_SIZE + 2 * (self._queue.depth + len(self._idle)):
+            return
+        for group in list(self.by_id.values()):
+            if not (group.held or group.delays or group.first()):
+                self._mark_idle(group)
+        for heap in self._heads.values():
+            heap[:] = [item for item in heap if self.by_id.get(item[2].id) is item[2]]
+            heapify(heap)
 
     # --- message events
 
@@ -254,7 +281,7 @@ class Groups:
             if group.held or group.delays or group.first() is not None:
                 self._offer(group)
             else:
-                del self.by_id[group.id]
+                self._forget(group)
         self._queue.wake_if_waiting()
 
     def _disown(self, group: Group, consumer: Consumer) -> None:
@@ -270,13 +297,13 @@ class Groups:
         At most `MAX_IDLE_GROUPS` empty groups are kept for their owners; beyond that, the oldest is forgotten.
         """
         if group.owner is None:
-            if self.by_id.get(group.id) is group:
-                del self.by_id[group.id]
+            self._forget(group)
             return
         self._idle[group] = None
         if len(self._idle) > MAX_IDLE_GROUPS:
             oldest = next(iter(self._idle))
-            del self._idle[oldest], self.by_id[oldest.id]
+            del self._idle[oldest]
+            self._forget(oldest)
             assert oldest.owner is not None
             self._disown(oldest, oldest.owner)
 

@@ -146,7 +146,6 @@ class Settlement:
         With ``attempt``, the failure also counts toward ``max_delivery_attempts`` and can dead-letter the message.
         """
         history = entry.ensure_history()
-        history.count += 1
         queue.redelivered += 1
         settings = queue.settings
         if attempt:
@@ -155,8 +154,11 @@ class Settlement:
             # message with this same outcome, and it must count as expired.
             exhausted = settings.max_delivery_attempts and history.attempts >= settings.max_delivery_attempts
             if exhausted and not (history.expires and history.expires <= queue.host.now()):
+                queue.record_rejection(entry, None)
+                history.count += 1
                 self.mark_dead(queue, entry, TOO_MANY_ATTEMPTS, None)
                 return
+        history.count += 1
         if settings.redelivery_delay:
             history.due = queue.host.now() + settings.delay_after(history.attempts)
         queue.requeue(entry)

@@ -36,6 +36,7 @@ from jmsish.broker.persistence.operation_writer import OperationWriter
 from jmsish.broker.persistence.recovery import Recovery
 from jmsish.broker.queues.dispatch import reset_dispatch, serve
 from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.memory import tracking_size
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.redirects import Redirects
 from jmsish.broker.queues.selection import SCAN_BUDGET
@@ -252,12 +253,19 @@ class Broker:
     def _dead_letter(self, limit: int) -> int:
         """Dead-letter up to ``limit`` messages and return the unused part of the limit."""
         dead = self.settlement.take_dead(limit)
-        for queue, entry, reason, error in dead:
+        unused = limit - len(dead)
+        dead.reverse()
+        while dead:  # popping frees each original before the next one is copied
+            queue, entry, reason, error = dead.pop()
             queue.with_payload(entry, partial(self.nodes.dead_letter, queue, entry, reason, error))
-        return limit - len(dead)
+        return unused
 
     def tick(self, now: float) -> float | None:
         """Run expiry, delay and transaction timers. Return the next deadline on the broker's clock."""
+        if self._timers.follow_clock(now):
+            for queue in self.nodes.queues.values():
+                if queue.schedule is not None:
+                    queue.schedule.clock_set_back(now)
         return self._timers.fire_due(now)
 
     def close(self, reason: str = "the broker is shutting down") -> None:
@@ -377,15 +385,20 @@ class Broker:
     @property
     def max_message_size(self) -> int:
         """The largest message that the memory budget and the store can take, or 0 for no limit."""
-        limit = self.memory.limit if self.store is None else min(self.memory.limit, MAX_STORED_MESSAGE)
+        limit = min(self.memory.max_message_size, maxsize if self.store is None else MAX_STORED_MESSAGE)
         return 0 if limit == maxsize else limit
 
     def memory_used(self) -> int:
         """Return the bytes that are charged to the memory budget."""
-        return self._queued_size() + self.memory.held + (0 if self.store is None else self.store.memory_size)
+        return sum(self._measure_memory()) + self.memory.held
 
-    def _queued_size(self) -> int:
-        return sum(queue.memory_size for queue in self.nodes.queues.values()) - self.nodes.subscriptions.shared_size()
+    def _measure_memory(self) -> tuple[int, int]:
+        """Return the bytes of the queued messages that exist only in memory, and those that the store cannot free."""
+        queues = self.nodes.queues.values()
+        queued = sum(queue.memory_size for queue in queues if queue.depth) - self.nodes.subscriptions.shared_size()
+        if self.store is None:
+            return queued + tracking_size(queues), 0
+        return queued, self.store.memory_size
 
     def check_memory(self, size: int, *, stored: bool) -> None:
         """Measure the memory in use, and raise ``Rejection`` if a message of ``size`` bytes does not fit.
@@ -393,8 +406,7 @@ class Broker:
         ``stored`` means that the message will be written to disk, so its body need not stay in memory.
         """
         memory = self.memory
-        queued = self._queued_size()
-        store_overhead = 0 if self.store is None else self.store.memory_size
+        queued, store_overhead = self._measure_memory()
         fits = memory.admit(size, queued, store_overhead, stored=stored)
         if self.journal is not None:
             self.journal.trim_cache()

@@ -10,12 +10,14 @@ from jmsish._textio import parse_toml, read_text
 from jmsish.broker import BrokerConfig
 from jmsish.cli.commands.check_config import check
 from jmsish.cli.errors import CommandError, UsageError
-from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner
+from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner, without_collection
 from jmsish.cli.http import add_http_argument, serve_http
 from jmsish.cli.output import log_to_stderr, print_error
 from jmsish.cli.parsing import OneLineParser, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.server.accept import raise_descriptor_limit
+from jmsish.embedded.memory_limit import conserve_address_space
+from jmsish.embedded.paths import resolve_path
 from jmsish.engine.selection import ENGINES
 
 EPILOG = """\
@@ -77,6 +79,9 @@ def configure(parser: OneLineParser) -> None:
 
 
 def run(arguments: argparse.Namespace) -> int:
+    for flag in ("config", "check", "store", "cert", "key", "client_ca"):
+        if getattr(arguments, flag):  # a shell does not expand the ~ in --store=~/data
+            setattr(arguments, flag, resolve_path(getattr(arguments, flag)))
     if arguments.check is not None:
         if bool(arguments.check) == bool(arguments.config):
             raise UsageError("name one file to check: use either --check FILE or --config FILE --check")
@@ -85,18 +90,21 @@ def run(arguments: argparse.Namespace) -> int:
     if arguments.user is not None or arguments.vhost is not None:
         raise UsageError("--as and --vhost require --check")
     raise_descriptor_limit()
+    conserve_address_space()
     config = read_config(arguments.config)
     has_listeners = bool(config.get("listeners"))
     tls = tls_settings(arguments)
-    broker = jmsish.EmbeddedBroker(
-        arguments.name,
-        config=arguments.config,
-        store=arguments.store,
-        profile=arguments.profile,
-        engine=arguments.engine,
-    )
     timestamped_log = log_to_stderr(None if arguments.log_level else "warning")
+    with without_collection():  # recovering a store creates many objects, and no garbage
+        broker = jmsish.EmbeddedBroker(
+            arguments.name,
+            config=arguments.config,
+            store=arguments.store,
+            profile=arguments.profile,
+            engine=arguments.engine,
+        )
     with timestamped_log, handle_signals(lambda: reload(broker)) as signals, broker:
+        broker._driver.on_failure = signals.stop
         if not has_listeners or arguments.host is not None or arguments.port is not None:
             tcp_port = DEFAULT_PORT if arguments.port is None else arguments.port
             broker.listen(arguments.host or "127.0.0.1", tcp_port, **tls)
@@ -110,8 +118,10 @@ def run(arguments: argparse.Namespace) -> int:
         elif not BrokerConfig.from_mapping(config).router.is_router:
             print_error("messages are kept in memory only and are lost on exit; --store DIRECTORY keeps them")
         with serve_http(arguments.http, broker), GCTuner(broker._estimated_blocks) as tuner:
-            while not signals.wait(CHECK_SECONDS):
+            while broker.is_running and not signals.wait(CHECK_SECONDS):
                 tuner.check()
+    if broker._driver.failure is not None:
+        raise CommandError(f"the broker has stopped: {broker._driver.failure}")
     return 0
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
@@ -20,6 +21,7 @@ from jmsish.broker.security.permissions import Permissions
 from jmsish.cli.errors import UsageError
 from jmsish.cli.output import print_error, print_line
 from jmsish.embedded.listeners import check_exposure, create_tls
+from jmsish.embedded.paths import resolve_path
 from jmsish.sasl.scram import SCRAM_MECHANISMS
 
 _OPEN_TO_ALL = "open to all"
@@ -46,13 +48,13 @@ def check(
             print_error(f"{path}: {message}")
         return 1
     print_line(f"{path}: valid")
-    directory = Path(path).parent
+    directory = os.path.dirname(path)
     users, file_warnings = _load_users(broker, directory)
     warnings = (
         *_general_warnings(broker),
         *_member_warnings(broker, users),
         *file_warnings,
-        *(() if store or broker.config.store else _durability_warnings(broker)),
+        *_store_warnings(broker, store, directory),
         *_mechanism_warnings(broker),
         *_listener_warnings(broker, directory),
     )
@@ -70,22 +72,33 @@ def check(
     return 0
 
 
-def _durability_warnings(broker: Broker) -> Iterable[str]:
+def _store_warnings(broker: Broker, store: str | None, directory: str) -> Iterable[str]:
+    """Warn if the store's directory is unusable, or if durable nodes have no store."""
     config = broker.config
+    if store or config.store:
+        try:
+            path = Path(store or resolve_path(config.store or "", directory)).absolute()
+        except ValueError as error:
+            yield f"the broker would not start here: [store] directory: {error}"
+            return
+        existing = next(candidate for candidate in (path, *path.parents) if os.path.exists(candidate))
+        if not (existing.is_dir() and os.access(existing, os.W_OK)):
+            yield f"the broker would not start here: the store needs {str(existing)!r} to be a writable directory"
+        return
     sections = [f"queues.{name}" for name, queue in config.queues.items() if queue.durable]
     sections += [f"exchanges.{name}" for name, exchange in config.exchanges.items() if exchange.settings.get("durable")]
     for section in sections:
         yield f"[{section}] durable = true has no effect without a store: add [store] or pass --store"
 
 
-def _load_users(broker: Broker, directory: Path) -> tuple[set[str], list[str]]:
+def _load_users(broker: Broker, directory: str) -> tuple[set[str], list[str]]:
     """Return the user names from the configuration and its users file, and a warning if that file is unusable."""
     users = set(broker.config.users)
     configured = broker.config.authentication.users_file
     if not configured:
         return users, []
     try:
-        file_users = parse_users(read_text(directory / configured, legacy=False))
+        file_users = parse_users(read_text(resolve_path(configured, directory), legacy=False))
         broker.authentication.set_file_users(file_users)
         return users | file_users.keys(), []
     except OSError as error:
@@ -114,15 +127,13 @@ def _member_warnings(broker: Broker, users: set[str]) -> Iterable[str]:
                     yield f"{section_name} lists the unknown user {member!r}; did you mean {suggestion!r}?"
 
 
-def _listener_warnings(broker: Broker, directory: Path) -> Iterable[str]:
+def _listener_warnings(broker: Broker, directory: str) -> Iterable[str]:
     """Warn about listeners that have unusable TLS files or would expose the broker insecurely."""
     for number, entry in enumerate(broker.config.listeners, 1):
-        paths = (
-            None if path is None else str(directory / path) for path in (entry.certificate, entry.key, entry.client_ca)
-        )
-        certificate, key, client_ca = paths
+        paths = entry.certificate, entry.key, entry.client_ca
         requires_certificate = entry.require_client_certificate
         try:
+            certificate, key, client_ca = (None if path is None else resolve_path(path, directory) for path in paths)
             tls = create_tls(
                 None, certificate, key, entry.key_password, client_ca, requires_certificate, entry.protocol
             )

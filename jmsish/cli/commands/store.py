@@ -1,22 +1,29 @@
-"""`jmsish store`: check or back up a broker's message store."""
+"""`jmsish store`: check, back up, restore or compact a broker's message store."""
 
 from __future__ import annotations
 
 import argparse
 from pathlib import Path
 from time import monotonic
+from typing import TYPE_CHECKING
 
 from jmsish.cli.errors import CommandError
 from jmsish.cli.output import print_error, print_line
 from jmsish.cli.parsing import OneLineParser, add_subparser
+from jmsish.embedded.paths import resolve_path
+
+if TYPE_CHECKING:
+    from jmsish.stores.maintenance import CheckReport
 
 EPILOG = """\
 examples:
   jmsish store check data                        verify every message; exit status 1 if any is damaged
   jmsish store backup data backups/monday        copy a consistent snapshot
-  jmsish broker --store backups/monday           start a broker from the backup
+  jmsish store restore backups/monday data       verify the backup and put it in place of the store
+  jmsish store compact data                      return unused space to the disk
 
-Both commands work while a broker is running, and report progress on standard error if they take long.
+check and backup work while a broker is running; restore and compact need it stopped. All are safe to interrupt,
+and report progress on standard error if they take long.
 """
 
 PROGRESS_SECONDS = 1.0
@@ -25,34 +32,58 @@ PROGRESS_SECONDS = 1.0
 def configure(parser: OneLineParser) -> None:
     parser.epilog = EPILOG
     actions = parser.add_subparsers(metavar="ACTION", required=True, parser_class=OneLineParser)
-    for name, text in (("check", "verify a store and list its queues"), ("backup", "copy a store")):
+    store = ("directory", "the store")
+    for name, text, paths in (
+        ("check", "verify a store and list its queues", [store]),
+        ("backup", "copy a store", [store, ("destination", "a new or empty directory")]),
+        ("restore", "replace a store with a backup", [("backup", "the backup"), store]),
+        ("compact", "shrink a store to the size of its contents", [store]),
+    ):
         subparser = add_subparser(actions, name, text)
         subparser.set_command(run)
-        subparser.add_argument("directory", metavar="DIRECTORY", type=Path, help="the store")
-        if name == "backup":
-            subparser.add_argument("destination", metavar="DESTINATION", type=Path, help="a new or empty directory")
+        for path, description in paths:
+            subparser.add_argument(path, metavar=path.upper(), type=_directory, help=description)
+
+
+def _directory(text: str) -> Path:
+    try:
+        return Path(resolve_path(text))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def run(arguments: argparse.Namespace) -> int:
     from jmsish.stores import maintenance  # here, so that a missing sqlite3 is reported in one line
 
+    directory, progress = arguments.directory, _ProgressPrinter()
     if arguments.verb == "backup":
-        maintenance.backup(arguments.directory, arguments.destination, _ProgressPrinter())
-        print_line(f"backed up {arguments.directory} to {arguments.destination}")
-        return 0
-    report = maintenance.check(arguments.directory, _ProgressPrinter())
+        maintenance.backup(directory, arguments.destination, progress)
+        print_line(f"backed up {directory} to {arguments.destination}")
+    elif arguments.verb == "restore":
+        kept = maintenance.restore(arguments.backup, directory, progress)
+        print_line(f"restored {arguments.backup} to {directory}")
+        if kept is not None:
+            print_line(f"the previous store is in {kept}; delete it when you no longer need it")
+    elif arguments.verb == "compact":
+        before, after = maintenance.compact(directory, progress)
+        print_line(f"compacted {directory} from {before} to {after} bytes")
+    else:
+        _print_report(directory, maintenance.check(directory, progress))
+    return 0
+
+
+def _print_report(directory: Path, report: CheckReport) -> None:
     for name, count in sorted(report.queues.items()):
         print_line(f"{count:>10}  {name}")
     for problem in report.problems:
         print_error(problem)
     if report.problems:
-        raise CommandError(f"the store {arguments.directory} is corrupt")
-    print_line(f"{arguments.directory}: ok (messages: {report.queues.total()}, bytes: {report.body_bytes})")
-    return 0
+        raise CommandError(f"the store {directory} is corrupt")
+    print_line(f"{directory}: ok (messages: {report.queues.total()}, bytes: {report.body_bytes})")
 
 
 class _ProgressPrinter:
-    """Prints the progress of a check or backup on standard error.
+    """Prints the progress of a command on standard error.
 
     Nothing is printed for the first `PROGRESS_SECONDS`, so a quick job stays silent. A longer job gets a line every
     `PROGRESS_SECONDS`, and whenever its activity changes.

@@ -236,7 +236,7 @@ def overwrite_page(directory, number):
 
 
 DAMAGE = {
-    "newer": (lambda path: execute(path, "PRAGMA user_version = 2"), "newer format version 2"),
+    "newer": (lambda path: execute(path, "PRAGMA user_version = 3"), "newer format version 3"),
     "foreign": (lambda path: execute(path, "PRAGMA application_id = 0"), "not a jmsish store"),
     "empty": (lambda path: os.truncate(path / "store.db", 0), "corrupt"),
     "truncated": (lambda path: os.truncate(path / "store.db", 6000), "corrupt"),

@@ -1,6 +1,8 @@
 """A test world whose broker has a SQLite store. The test decides when the disk works, fails or loses power."""
 
 from jmsish.broker.emulation.broker import create_broker
+from jmsish.broker.store_records import StoreError
+from jmsish.stores.pieces import write_changes
 from jmsish.stores.sqlite import SqliteStore
 from tests.support.broker.world import World, body_of
 
@@ -41,12 +43,21 @@ class StoredWorld(World):
         if batch is None:
             return False
         meanwhile()
-        error = self.write_error(batch.changes) if batch.changes else None
-        if error is None:
-            self.store.write(batch.changes)
-        journal.complete(batch, error, self.store.read(batch.body_ids))
+        error = None
+        try:
+            if batch.changes:
+                write_changes(self._write, batch.changes)
+        except StoreError as failure:
+            error = str(failure)
+        progressed = journal.complete(batch, error, self.store.read(batch.body_ids))
         super().run()
-        return error is None or batch.changes.has_sends
+        return progressed
+
+    def _write(self, changes):
+        error = self.write_error(changes)
+        if error is not None:
+            raise StoreError(error)
+        self.store.write(changes)
 
     def release_sync(self):
         self.sync_held = False
