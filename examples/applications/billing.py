@@ -3,7 +3,7 @@ from dataclasses import dataclass
 
 import jmsish
 
-worker = jmsish.Worker(os.environ["BROKER_URL"])
+worker = jmsish.Worker(os.environ.get("BROKER_URL", "amqp://localhost"))
 
 
 @dataclass
