@@ -49,17 +49,19 @@ class BaseTracedProducer(BaseProducer):
         self, body: Any, destination: Destination, overrides: Overrides, needs_message: bool
     ) -> tuple[Message | None, bytes, DeliveryMode]:
         message, payload, mode = super()._encode(body, destination, overrides, needs_message)
-        return message, self._annotate(payload, body), mode
+        return message, self._annotate(payload, body, message), mode
 
     def _encode_head(
         self, body: Any, destination: Destination, overrides: Overrides
     ) -> tuple[Message, bytes, DeliveryMode]:
         message, head, mode = super()._encode_head(body, destination, overrides)
-        return message, self._annotate(head, body), mode
+        return message, self._annotate(head, body, message), mode
 
-    def _annotate(self, payload: bytes, body: Any) -> bytes:
+    def _annotate(self, payload: bytes, body: Any, message: Message | None) -> bytes:
         span = trace.get_current_span()
-        if not self.disable_message_id:
+        if message is not None and message.jms_message_id is not None:
+            span.set_attribute("messaging.message.id", message.jms_message_id)
+        elif not self.disable_message_id:
             span.set_attribute("messaging.message.id", f"{self._id_prefix}{self._core.sequence_number}")
         if is_message(body) and body.jms_correlation_id is not None:
             span.set_attribute("messaging.message.conversation_id", str(body.jms_correlation_id))

@@ -111,7 +111,7 @@ def encode(text: str) -> bytes:
 def decode(delivery: Delivery) -> str:
     """Return the body, followed by the delivery count if redelivered: `m1`, `m1*2`."""
     payload = delivery.payload
-    at = payload.rindex(b"\x00\x53\x77\xa1")
+    at = max(payload.rfind(b"\x00\x53\x77\xa1"), payload.rfind(b"\x00\x53\x75\xa0"))  # RabbitMQ gets text as data
     text = payload[at + 5 :].decode()
     count = delivery_count_of(payload)
     return text if not count else f"{text}*{count + 1}"
