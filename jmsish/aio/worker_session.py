@@ -69,7 +69,7 @@ class WorkerSession:
         self._sent: list[Job] = []  # those whose sends have all been started since the last commit
         self._outcomes: list[Future[Any]] = []  # a producer adds its send's outcome here
         self._pending: list[tuple[Job, OutgoingMessage, Future[Any]]] = []
-        self._is_presettled = False
+        self._is_subscribed = self._is_presettled = False
         self._must_roll_back = self._is_abandoned = False
 
     # Receiving
@@ -102,13 +102,14 @@ class WorkerSession:
         consumer.include_unreadable = True
         self.consumer = consumer
         self._held = HeldDeliveries(consumer._core)
+        self._is_subscribed = True
         self.take_delivery: Callable[[], Delivery] = self._held.received.popleft
         """Returns the delivery of the message that the consumer has just returned."""
 
     @property
     def stream_position(self) -> StreamPosition | None:
         """Where the next consumer must resume, if this one has read a RabbitMQ stream."""
-        return self.consumer._core.stream_position if hasattr(self, "consumer") else None
+        return self.consumer._core.stream_position if self._is_subscribed else None
 
     async def check_requeue(self, queue: Destination) -> None:
         """Raise ``UnsupportedFeatureError`` unless the broker takes delayed copies for the queue."""
@@ -136,6 +137,16 @@ class WorkerSession:
     def interrupt(self) -> None:
         """End a receive that is waiting, without waiting for the broker. Messages in hand can still be committed."""
         self._driver.call(self.consumer._core.begin_close)
+
+    def mark(self, job: Job) -> bool:
+        """Have a crash count against this message. If this returns True, ``unmark`` must precede any send."""
+        is_marked = self._driver.call(self._held.mark, job.delivery)
+        if is_marked:
+            self._driver.flush()
+        return is_marked
+
+    async def unmark(self, job: Job) -> None:
+        await self._driver.run(self._held.unmark(job.delivery))
 
     def check(self, job: Job) -> None:
         """Raise ``Abandoned`` if the message can no longer be committed."""
@@ -320,8 +331,8 @@ class WorkerSession:
 
     async def close(self, unfinished: Sequence[Job]) -> bool:
         """Release the unfinished messages and close. Return False if the broker did not respond in time."""
-        if unfinished:
-            self._driver.call(self._held.put_back, [job.delivery for job in unfinished])
+        if self._is_subscribed:
+            self._driver.call(self._held.release, [job.delivery for job in unfinished])
         for _, _, outcome in self._pending:
             self._driver.call(self.core.abandon_send, outcome)
         for each in filter(None, (self._main, self._direct)):

@@ -20,7 +20,7 @@ from jmsish.aio.pool import SharedConnection
 from jmsish.aio.worker_session import Abandoned, WorkerSession
 from jmsish.app.batching import BatchSizer
 from jmsish.app.context import ListenerContext
-from jmsish.app.dead_letters import create_dead_letter, create_error_reply, create_retry, read_retry
+from jmsish.app.dead_letters import Retry, create_dead_letter, create_error_reply, create_retry, read_retry
 from jmsish.app.handlers import create_reply
 from jmsish.app.health import DURATION_BOUNDS, Counters, SlotState
 from jmsish.app.job import Job
@@ -211,13 +211,14 @@ class Slot:
         session = self._session
         job = await self._process_suspects(None) if self._group.has_suspects else None
         if job is None:
-            session.set_prefetch(self._batch.prefetch)
             self._is_idle = True  # set before the check, so that interrupt() cannot miss this receive
             message = None if self._stopping.is_set() else await session.consumer.receive()
             self._is_idle = False
             if message is None:
                 return False
             job = self._take(message)
+        if job.message.delivery_count == 1 or not job.route.policy.is_suspect(job.message):
+            session.set_prefetch(self._batch.prefetch)
         await self._process_batch(job)
         return True
 
@@ -240,7 +241,6 @@ class Slot:
                     suspect = None if message is None else self._take(message)
                     if suspect is None or not suspect.route.policy.is_suspect(suspect.message):
                         group.has_suspects = self._source is not group.source and group.has_suspects
-                        session.set_prefetch(self._batch.prefetch)
                         return suspect
                 await self._admit(suspect)
                 await self._resolve(suspect)
@@ -270,14 +270,30 @@ class Slot:
             error = MessageFormatError(f"no listener handles the type {message.jms_type!r}")
         if error is not None:
             self._remove(job, Decision(Action.DEAD_LETTER, error, is_final=True))
-        elif group.retry_queue is not None:
-            attempts, due = read_retry(message, group.retry_queue)
-            job.attempts = job.attempts if known else job.attempts + attempts
-            # A broker may ignore the delay, as default ActiveMQ Classic does. The limit allows for a wrong clock.
-            early = min((due - self._session.core.wall_milliseconds()) / 1000, settings.policy.longest_requeue_delay)
-            if early > 0:
-                await self._settle(keep=job)
-                await self._wait(job, early)
+        elif group.retry_queue is not None and (retry := read_retry(message, group.retry_queue)):
+            job.attempts += 0 if known else retry.attempts
+            await self._admit_retry(job, retry)
+        if message.delivery_count > 1 and job.removal is None:
+            await self._handle_redelivery(job)
+
+    async def _admit_retry(self, job: Job, retry: Retry) -> None:
+        """Make up for ActiveMQ Classic, which ignores a copy's delay by default, and otherwise extends its expiry."""
+        now = self._session.core.wall_milliseconds()
+        job.message.jms_expiration = retry.expiration
+        if 0 < retry.expiration <= now:
+            self._remove(job, Decision(Action.DEAD_LETTER, JMSError("expired before the next attempt"), is_final=True))
+        elif retry.due > now:
+            await self._settle(keep=job)
+            # The limit allows for a wrong clock.
+            await self._wait(job, min((retry.due - now) / 1000, job.route.policy.longest_requeue_delay))
+
+    async def _handle_redelivery(self, job: Job) -> None:
+        """Call the handler at once, if the broker needs help to count a further crash against this message."""
+        if not self._session.consumer._core.redelivery.counts_unsettled:
+            await self._settle(keep=job)
+            if self._session.mark(job):
+                await self._attempt(job, careful=False, sends=False)
+                await self._session.unmark(job)
 
     # Handling
 
@@ -297,7 +313,7 @@ class Slot:
                     job, count, started = following, 0, monotonic()
                     continue
                 await self._admit(job)
-            is_sent = await self._attempt(job, careful=False)
+            is_sent = job.failure is None and await self._attempt(job, careful=False)
             if count >= batch.size or not is_sent or job.attempts or job.removal or self._stopping.is_set():
                 break
             # With an empty buffer, receive_no_wait would drain the link, which costs a round trip.
@@ -314,15 +330,16 @@ class Slot:
             batch.adapt(count, filled - started, monotonic() - filled, bool(consumer._core.buffer))
         else:
             batch.reset()
+        self._session.set_prefetch(batch.prefetch)
 
-    async def _attempt(self, job: Job, *, careful: bool) -> bool:
+    async def _attempt(self, job: Job, *, careful: bool, sends: bool = True) -> bool:
         """Call the handler unless it has already succeeded, and start the sends. Return whether all that was done."""
         session, is_sent = self._session, False
         is_sending = job.sends is not None or job.removal is not None
         try:
             with session.consumer.processing(job.message):
                 is_sending = is_sending or await self._call_handler(job)
-                if is_sending:
+                if is_sending and sends:
                     await session.send(job, pipelined=self._batch.is_automatic and not careful, careful=careful)
                     is_sent = True
         except Exception as error:
@@ -455,13 +472,13 @@ class Slot:
         expires_in = (expiration - self._session.core.wall_milliseconds()) / 1000 if expiration else None
         decision = job.route.policy.decide(job, failure, monotonic(), expires_in)
         if job.attempts > attempts:
-            self._problem = None
             counters.errors[error_type(failure.error)] += 1
             _log.error("%s failed on %s (attempt %d)", job.route.name, job, job.attempts, exc_info=failure.error)
         if decision.action in (Action.DEAD_LETTER, Action.REQUEUE):
             self._remove(job, decision)
             return
         if decision.action is Action.RETRY:
+            self._problem = job.reported = None
             counters.retried += 1
             if removal is not None:
                 _log.warning("cannot requeue %s, so it is held until its next attempt: %s", job, failure.error)

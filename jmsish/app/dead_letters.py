@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import traceback
 from contextlib import suppress
+from typing import NamedTuple
 
 from jmsish._api.arguments import AbsoluteExpiry
 from jmsish.app.context import OutgoingMessage, SendOptions
@@ -18,7 +19,7 @@ from jmsish.types import Long
 ORIGINAL_DESTINATION = "jmsish_original_destination"
 MAX_ERROR_LENGTH = 1000
 
-_RETRY_ATTEMPTS, _RETRY_TIME, _RETRY_QUEUE = "jmsish_retry_attempts", "jmsish_retry_time", "jmsish_retry_queue"
+_RETRY_PREFIX = "jmsish_retry_"
 
 # Instructions that would route, schedule, expire or de-duplicate a copy. They occur as properties or as annotations.
 _INSTRUCTIONS = (
@@ -30,9 +31,17 @@ _INSTRUCTIONS = (
     "scheduledJobId",
     # Service Bus
     "x-opt-scheduled-enqueue-time",
-    "JMSXDeliveryCount", "JMS_AMQP_TTL", _RETRY_ATTEMPTS, _RETRY_TIME, _RETRY_QUEUE,
+    "JMSXDeliveryCount", "JMS_AMQP_TTL",
 )  # fmt: skip
-_INSTRUCTION_PREFIXES = ("AMQ_SCHEDULED_", "_AMQ_ROUTE_TO", "x-opt-delivery-")
+_INSTRUCTION_PREFIXES = ("AMQ_SCHEDULED_", "_AMQ_ROUTE_TO", "x-opt-delivery-", _RETRY_PREFIX)
+
+
+class Retry(NamedTuple):
+    """What a delayed copy carries in its properties. Times are in milliseconds since the epoch."""
+
+    attempts: int
+    due: int
+    expiration: int
 
 
 def default_dead_letter_queue(source: Destination, subscription: str | None) -> Queue:
@@ -63,9 +72,9 @@ def create_dead_letter(
 def create_retry(message: Message, queue: Destination, attempts: int, delay: float, now: int) -> OutgoingMessage:
     """Return a copy that is due ``delay`` seconds after ``now``, which is in milliseconds since the epoch."""
     retry = _copy_data(message)
-    retry.properties[_RETRY_ATTEMPTS] = attempts
-    retry.properties[_RETRY_TIME] = Long(now + int(delay * 1000) + 1)
-    retry.properties[_RETRY_QUEUE] = str(queue)
+    for name, value in Retry(attempts, now + int(delay * 1000) + 1, message.jms_expiration)._asdict().items():
+        retry.properties[_RETRY_PREFIX + name] = Long(value)
+    retry.properties[_RETRY_PREFIX + "queue"] = str(queue)
     options: SendOptions = {
         "message_id": message.jms_message_id or None,
         "priority": message.jms_priority,
@@ -75,14 +84,14 @@ def create_retry(message: Message, queue: Destination, attempts: int, delay: flo
     return OutgoingMessage(queue, retry, options)
 
 
-def read_retry(message: Message, queue: Destination) -> tuple[int, int]:
-    """Return the failed attempts and due time that ``create_retry`` recorded for this queue, or else zeros."""
-    properties = message.properties
-    attempts, due = properties.get(_RETRY_ATTEMPTS), properties.get(_RETRY_TIME)
+def read_retry(message: Message, queue: Destination) -> Retry | None:
+    """Return what ``create_retry`` recorded for this queue, if anything."""
     # A handler may have forwarded the properties to another queue, where the count starts again.
-    if isinstance(attempts, int) and isinstance(due, int) and properties.get(_RETRY_QUEUE) == str(queue):
-        return max(int(attempts), 0), int(due)
-    return 0, 0
+    if message.properties.get(_RETRY_PREFIX + "queue") != str(queue):
+        return None
+    values = [message.properties.get(_RETRY_PREFIX + name) for name in Retry._fields]
+    numbers = [int(value) for value in values if isinstance(value, int) and 0 <= value <= Long.MAX]
+    return Retry(*numbers) if len(numbers) == len(values) else None
 
 
 def create_error_reply(request: Message, error: Exception) -> OutgoingMessage | None:

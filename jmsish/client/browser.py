@@ -86,4 +86,4 @@ class ClientBrowser(ClientConsumer):
         """Close without waiting for the broker. A browser has nothing to release."""
         if not self.closed:
             self.session.remove_consumer(self)
-            self._abandon()
+            self.abandon()

@@ -251,7 +251,7 @@ class ClientConsumer:
             return  # A detach with the reason follows (Part 2, 2.6.3).
         problem = links.find_unmet_request(link)
         if problem is not None:
-            self._abandon()
+            self.abandon()
             fail(self.attached, UnsupportedFeatureError(problem, scope="link"))
             return
         complete(self.attached)
@@ -275,7 +275,7 @@ class ClientConsumer:
             yield from self.close()  # The broker has attached the link, so messages may be in flight.
         else:
             self.session.remove_consumer(self)
-            self._abandon()
+            self.abandon()
 
     # Credit
 
@@ -806,7 +806,8 @@ class ClientConsumer:
         if self.link is not None and not self.link.attached and self.failure is None:
             yield from self.session.wait_detached(self)
 
-    def _abandon(self) -> None:
+    def abandon(self) -> None:
+        """Detach at once, without a drain. The broker requeues whatever is unsettled."""
         self.closing = self.closed = self.reconnect_waiter.closed = True
         self.detach()
 

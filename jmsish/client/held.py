@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.operations import Procedure
 from jmsish.engine.delivery import Delivery
 
 
@@ -58,10 +59,33 @@ class HeldDeliveries:
         """Hold accepted deliveries again after a failed commit, unless the broker has taken them back."""
         self._consumer.unsettled += sum(map(self.holds, deliveries))
 
-    def put_back(self, deliveries: Sequence[Delivery]) -> None:
-        """Treat deliveries as unread, so that closing the session releases them without counting a failure."""
+    def mark(self, delivery: Delivery) -> bool:
+        """Make sure that a crash counts against a delivery, by accepting it in the transaction for the time being.
+
+        Return False if the broker needs no such help. Otherwise ``unmark`` must follow, before any other work.
+        """
+        consumer, controller = self._consumer, self._consumer.session.controller
+        if consumer.redelivery.counts_unsettled or controller is None or controller.accepted is None:
+            return False
+        if not self.holds(delivery) or delivery.remote_settled:
+            return False
+        consumer.session.engine_session.disposition(delivery, controller.accepted, False)
+        return True
+
+    def unmark(self, delivery: Delivery) -> Procedure[None]:
+        """Undo ``mark``. The delivery stays held, but the rollback raises its count if it ever returns."""
+        controller = self._consumer.session.controller
+        if self.holds(delivery) and controller is not None and controller.accepted is not None:
+            yield from controller.discharge(commit=False)
+
+    def release(self, deliveries: Sequence[Delivery]) -> None:
+        """Prepare to close the session, so that these deliveries and the unread ones return without being counted."""
+        consumer = self._consumer
         for delivery in reversed(deliveries):
             if self.holds(delivery):
-                self._consumer.unsettled -= 1
-                self._consumer.delivered_count -= 1
-                self._consumer.buffer.appendleft(delivery)
+                consumer.unsettled -= 1
+                consumer.delivered_count -= 1
+                consumer.buffer.appendleft(delivery)
+        if consumer.redelivery.releases_by_detaching and not consumer.unsettled and consumer.failure is None:
+            consumer.take_unread()
+            consumer.abandon()

@@ -32,6 +32,10 @@ class Requeue:
     """Whether unread messages stay in the buffer until the consumer closes."""
     accepts_at_commit = False
     """Whether a transaction accepts its messages only at the commit, instead of on delivery."""
+    counts_unsettled = True
+    """Whether a lost connection reliably raises the delivery count of messages that have no outcome yet."""
+    releases_by_detaching = False
+    """Whether only a detach returns messages in order and uncounted."""
 
     # These enable the hooks that would otherwise cost a call for every message.
     inspects_arrivals = False

@@ -86,7 +86,7 @@ def take_bodies(url, queue, count=1):
 def restart_after_crashes(*arguments, **options):
     """Run `crashing_worker.py`, again after each crash. Enter the block once it has dead-lettered a message."""
     command = [sys.executable, Path(__file__).with_name("crashing_worker.py"), *arguments, json.dumps(options)]
-    for _ in range(10):
+    for _ in range(60):  # Artemis counts a first delivery that ends in a crash only about every other time
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
             watchdog = threading.Timer(TIMEOUT, process.kill)
             watchdog.start()

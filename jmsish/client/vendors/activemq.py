@@ -25,6 +25,7 @@ class RedeliverLocally(Requeue):
 
     keeps_buffer = True
     accepts_at_commit = True
+    releases_by_detaching = True  # A release changes their order, and the end of a session counts against them.
 
     def keep_failed(self, delivery: Delivery) -> bool:
         if not self.consumer.can_buffer_again(delivery):

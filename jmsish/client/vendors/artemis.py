@@ -23,6 +23,8 @@ class DrainTwice(Requeue):
     sends that message when it next gets credit, ahead of any that were requeued in the meantime.
     """
 
+    counts_unsettled = False  # Two of its threads race to close the consumer, and only one of them counts.
+
     def after_drain(self, deadline: float | None) -> Procedure[None]:
         drain, session = self.consumer.drain, self.consumer.session
         link = drain.link

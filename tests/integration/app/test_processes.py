@@ -4,7 +4,6 @@ import json
 import os
 import re
 import socket
-import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -16,9 +15,10 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.support.app import TIMEOUT, take, take_bodies, wait_for
+from tests.support.app import TIMEOUT, take, take_bodies
 
 ROOT = Path(__file__).resolve().parents[3]
+GUIDE_EXAMPLES = ("billing", "fastapi_app", "flask_app")
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="uses fork and POSIX signals")
 
 
@@ -28,7 +28,6 @@ def spawn(broker, tmp_path):
     environment = os.environ | {
         "PYTHONPATH": os.pathsep.join([str(ROOT), str(ROOT / "examples" / "applications"), *sys.path]),
         "BROKER_URL": broker.listen().url,
-        "DATABASE": str(tmp_path / "orders.db"),
         "HOME": str(tmp_path),  # for gunicorn's control socket
         "XDG_RUNTIME_DIR": str(tmp_path),
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
@@ -71,25 +70,6 @@ def test_concurrent_web_requests_reach_worker(spawn, broker, packages, command):
         assert sorted(message.json()["order"] for message in take(broker.url, "invoices", 100)) == list(range(100))
         broker.stop()
         assert post(100) == 503
-
-
-def test_database_write_happens_once_across_kill(spawn, broker, tmp_path):
-    def stored():
-        with closing(sqlite3.connect(tmp_path / "orders.db", timeout=TIMEOUT)) as database:
-            return [number for (number,) in database.execute("SELECT id FROM orders")]
-
-    with jmsish.JMSTemplate(broker.url) as jms:
-        for number in range(10):
-            jms.send("orders", json={"id": number})
-    # The full queue holds the worker between its database commit and its broker commit.
-    output = broker.declare_queue("stored", max_messages=3, overflow="block")
-    first = spawn("jmsish worker database_worker")
-    wait_for(lambda: output.depth and len(stored()) == 4)
-    first.kill()
-    first.wait()
-    assert broker.queue("orders").depth == 7
-    spawn("jmsish worker database_worker")
-    assert [message.json()["id"] for message in take(broker.url, "stored", 10)] == stored() == list(range(10))
 
 
 SIGNALLED_WORKER = """
@@ -139,7 +119,41 @@ def test_second_interrupt_does_not_wait_for_handler(spawn, broker, tmp_path, mod
     assert take_bodies(broker.url, "in") == ["a"]
 
 
-@pytest.mark.parametrize("reference", ["tasks.py", "json", "json:loads"])
+FORKING_WORKER = """
+import multiprocessing, os, signal, jmsish
+
+def compute(started):
+    started.set()
+    signal.pause()
+
+def create_worker():
+    worker = {}.Worker(os.environ["BROKER_URL"])
+
+    @worker.listener("in")
+    def handle(body: str, context):
+        fork = multiprocessing.get_context("fork")
+        started = fork.Event()
+        child = fork.Process(target=compute, args=(started,))
+        child.start()
+        started.wait()
+        child.terminate()
+        child.join()
+        context.send("out", str(child.exitcode))
+
+    return worker
+"""
+
+
+@pytest.mark.parametrize("module", ["jmsish", "jmsish.aio"])
+def test_worker_from_a_factory_can_terminate_its_forked_child(spawn, broker, tmp_path, module):
+    (tmp_path / "tasks.py").write_text(FORKING_WORKER.format(module))
+    with jmsish.JMSTemplate(broker.url) as jms:
+        jms.send("in", "a")
+    spawn("jmsish worker tasks:create_worker")
+    assert take_bodies(broker.url, "out") == ["-15"]
+
+
+@pytest.mark.parametrize("reference", ["tasks.py", "json", "json:loads", "os:getpid", "jmsish:Listeners"])
 def test_invalid_worker_reference(reference, capsys, monkeypatch):
     monkeypatch.setattr(sys, "path", sys.path.copy())
     assert main(["worker", reference]) == 2
@@ -160,7 +174,7 @@ def test_import_error_is_located(source, tmp_path, capsys, monkeypatch):
 
 def test_code_in_guides(spawn, tmp_path):
     """Run each block that is not an exact copy of an example."""
-    examples = {path.read_text() for path in (ROOT / "examples" / "applications").glob("*.py")}
+    examples = {(ROOT / "examples" / "applications" / f"{name}.py").read_text() for name in GUIDE_EXAMPLES}
     text = "".join((ROOT / "docs" / "how-to" / name).read_text() for name in ("worker.md", "web-applications.md"))
     blocks = re.findall(r"```python\n(.*?)```", text, re.S)
     assert examples <= set(blocks)

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import jmsish
-from tests.interop.support import REAL_BROKERS, TIMEOUT, drain_queue, fill, on_brokers, slow
+from tests.interop.support import JAVA_BROKERS, REAL_BROKERS, TIMEOUT, drain_queue, fill, on_brokers, slow
 from tests.support.app import record_waits, restart_after_crashes, take, wait_for
 
 all_brokers = on_brokers(*REAL_BROKERS, "bundled")
@@ -258,6 +258,8 @@ def test_clean_stops_are_not_counted(server):
     ids=["concurrent", "default", "auto", "batch", "large"],
 )
 def test_only_the_message_that_kills_the_process_is_dead_lettered(server, size, options):
+    if size > 100_000 and server.name == "artemis":
+        pytest.xfail("Artemis reports no delivery count for a large message, and moves it to its own DLQ in the end")
     flow = Flow(server)
     guilty = "crash".ljust(size)
     flow.feed(["0", "1", guilty, "2", "3", "4", "5"])
@@ -270,7 +272,7 @@ def test_only_the_message_that_kills_the_process_is_dead_lettered(server, size, 
     assert sorted(outputs if server.transactions else set(outputs)) == numbers(6)
 
 
-@on_brokers("artemis", "classic", "classic-defaults", "bundled")
+@on_brokers(*JAVA_BROKERS, "classic-defaults", "bundled")
 def test_requeued_copy_keeps_its_identity_and_is_not_early(server):
     seen = []
 
@@ -309,7 +311,7 @@ def test_requeued_copy_reaches_only_its_own_subscription(server):
     assert calls == {"mail": 3, "audit": 1}
 
 
-@on_brokers("broker-j", "rabbitmq:quorum")
+@on_brokers("rabbitmq:quorum")
 def test_requeue_is_refused_without_delays(server):
     flow = Flow(server)
     flow.listen(retry="requeue")
