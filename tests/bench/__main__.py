@@ -12,6 +12,7 @@ from tests.bench import (
     engine,
     exchanges,
     forwarding,
+    large_send,
     load,
     proton_engine,
     rates,
@@ -25,6 +26,7 @@ from tests.bench import (
 BENCHMARKS = {
     "rates": rates,
     "forwarding": forwarding,
+    "large-send": large_send,
     "broker": broker,
     "engine": engine,
     "proton": proton_engine,
