@@ -13,6 +13,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from jmsish._api.deadline import Deadline
 from jmsish.aio.concurrency import Event
 from jmsish.aio.connection import Connection
 from jmsish.aio.consumer import MessageConsumer
@@ -331,14 +332,12 @@ class WorkerSession:
 
     async def close(self, unfinished: Sequence[Job]) -> bool:
         """Release the unfinished messages and close. Return False if the broker did not respond in time."""
-        if self._is_subscribed:
-            self._driver.call(self._held.release, [job.delivery for job in unfinished])
+        deadline = Deadline.for_close(self.core)
         for _, _, outcome in self._pending:
             self._driver.call(self.core.abandon_send, outcome)
+        if self._is_subscribed:
+            self._driver.call(self._held.release, [job.delivery for job in unfinished])
         for each in filter(None, (self._main, self._direct)):
             with suppress(JMSError):
-                try:
-                    await each.session.close()
-                except OperationTimeoutError:
-                    return False
-        return True
+                await each.session._close(deadline, callback_deadline=deadline)
+        return deadline.remaining() != 0

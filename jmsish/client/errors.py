@@ -110,12 +110,16 @@ def is_target_full(error: BaseException) -> bool:
     """Return whether a send, or the transaction that contained it, failed because its destination is full.
 
     Most brokers name the condition. RabbitMQ rejects without a reason if its queue is full or briefly unavailable.
+    Default ActiveMQ Classic blocks a transacted send, and rejects it once there is room.
     """
     causes = list(_causes(error))
     if any(isinstance(cause, ConnectionLostError) for cause in causes):
         return False  # An idle timeout has the same condition.
     return any(
-        cause.condition == "amqp:resource-limit-exceeded" or (_refusal(cause) == "rejected" and cause.condition is None)
+        cause.condition == "amqp:resource-limit-exceeded"
+        or (
+            _refusal(cause) == "rejected" and (cause.condition is None or "waiting for space" in str(cause.description))
+        )
         for cause in causes
     )
 

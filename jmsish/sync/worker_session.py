@@ -14,6 +14,7 @@ from contextlib import suppress
 from time import monotonic
 from typing import Any
 
+from jmsish._api.deadline import Deadline
 from jmsish.app.context import OutgoingMessage
 from jmsish.app.job import Job
 from jmsish.app.policy import is_unwanted
@@ -332,14 +333,12 @@ class WorkerSession:
 
     def close(self, unfinished: Sequence[Job]) -> bool:
         """Release the unfinished messages and close. Return False if the broker did not respond in time."""
-        if self._is_subscribed:
-            self._driver.call(self._held.release, [job.delivery for job in unfinished])
+        deadline = Deadline.for_close(self.core)
         for _, _, outcome in self._pending:
             self._driver.call(self.core.abandon_send, outcome)
+        if self._is_subscribed:
+            self._driver.call(self._held.release, [job.delivery for job in unfinished])
         for each in filter(None, (self._main, self._direct)):
             with suppress(JMSError):
-                try:
-                    each.session.close()
-                except OperationTimeoutError:
-                    return False
-        return True
+                each.session._close(deadline, callback_deadline=deadline)
+        return deadline.remaining() != 0

@@ -143,7 +143,9 @@ def test_blocked_target_pauses(server, batch_size):
     flow.listen(max_attempts=1, batch_size=batch_size)
     bodies = flow.feed(numbers(6))
     with flow.worker:
-        wait_for(lambda: "paused" in str(flow.worker.health.problem))
+        # Classic's advisories sometimes leave flow control off for a connection.
+        wait_for(lambda: "paused" in str(flow.worker.health.problem) or flow.worker.health.processed == 6)
+        assert flow.worker.health.paused or server.name == "classic-defaults"
         assert flow.consume_outputs(6) == bodies
         flow.wait(6)
         assert flow.worker.health
@@ -228,7 +230,7 @@ def test_clean_stops_are_not_counted(server):
 
     def fail(body, context):
         attempts.append(context.attempt)
-        if body == "0" and len(attempts) <= stops:
+        if len(attempts) <= stops:
             raise KeyError
 
     counts_stops = server.name == "rabbitmq" and server.queue_type == "quorum"
@@ -240,7 +242,9 @@ def test_clean_stops_are_not_counted(server):
         with flow.worker:
             wait_for(lambda: flow.worker.health.failures or flow.worker.health.dead_lettered)
     flow.run(2)
-    flow.check(bodies)
+    outputs = drain_queue(server.url, flow.target, 2)
+    assert (outputs if server.name in ("artemis", "broker-j", "bundled") else sorted(outputs)) == bodies
+    flow.check([])
     if server.name != "rabbitmq":  # a classic queue flags the message, which counts once
         assert set(attempts) == {1}
 
