@@ -73,7 +73,7 @@ def rejected(stage: Stage) -> None:
 def _settle_with(stage: Stage, ack_type: int, script: str) -> None:
     """Settle a message with the outcome that JMS_AMQP_ACK_TYPE selects, then check the queue."""
     session = stage.session(jmsish.AcknowledgeMode.INDIVIDUAL)
-    (stage.send if script else stage.send_to_discard)("m1")
+    (stage.send if script else stage._send_to_discard)("m1")
     consumer = session.create_consumer(stage.queue())
     message = stage.expect(consumer, "m1")[0]
     message.set_int_property("JMS_AMQP_ACK_TYPE", ack_type)

@@ -66,7 +66,7 @@ def priority(stage: Stage) -> None:
 
 @scenario("expiry-001", "an expired message is not delivered")
 def expired(stage: Stage) -> None:
-    stage.send_to_discard("m1", time_to_live=0.3)
+    stage._send_to_discard("m1", time_to_live=0.3)
     stage.send("m2")
     Event().wait(1.0)
     stage.expect(stage.session().create_consumer(stage.queue()), "m2 none")

@@ -136,7 +136,7 @@ class Stage:
             producer.send(body, **options)
         session.close()
 
-    def send_to_discard(self, bodies: str, **options: Any) -> None:
+    def _send_to_discard(self, bodies: str, **options: Any) -> None:
         """Send messages that will be rejected or expire, marked so that `close` can remove them from shared queues."""
         self._discard_queues = _DISCARD_QUEUES.get(self.connection.metadata.profile.name, ())
         self.send(bodies, properties={"jmsish_check": self._run_id}, **options)
@@ -199,16 +199,26 @@ class Stage:
                 self._drain(name)
         for name in self._discard_queues:
             with suppress(JMSError):
-                self._drain(name, f"jmsish_check = '{self._run_id}'")
+                self._remove_own_messages(name)
 
     def _unsubscribe(self, client_id: str | None, name: str) -> None:
         options = self._options if client_id is None else {**self._options, "client_id": client_id}
         with jmsish.connect(self._url, **options) as connection:
             connection.create_session().unsubscribe(name)
 
-    def _drain(self, name: str, selector: str | None = None) -> None:
+    def _remove_own_messages(self, name: str) -> None:
+        """Take this scenario's messages off a queue that holds other applications' dead letters too."""
         with jmsish.connect(self._url, **self._options) as connection:
-            consumer = connection.create_session().create_consumer(jmsish.Queue(name), selector)
+            session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
+            consumer = session.create_consumer(jmsish.Queue(name), f"jmsish_check = '{self._run_id}'")
+            while (message := consumer.receive(timeout=self.quiet)) is not None:
+                if message.properties.get("jmsish_check") != self._run_id:
+                    return  # the broker ignores the selector
+                message.acknowledge()
+
+    def _drain(self, name: str) -> None:
+        with jmsish.connect(self._url, **self._options) as connection:
+            consumer = connection.create_session().create_consumer(jmsish.Queue(name))
             while consumer.receive(timeout=min(self.quiet, 0.05)) is not None:
                 pass
 
