@@ -380,7 +380,8 @@ def test_client_asks_for_path_and_subprotocol() -> None:
 
 @pytest.mark.parametrize("chosen", ["amqp", "AMQPWSB10"])
 def test_service_bus_may_choose_either_subprotocol(chosen):
-    client, server = ClientWebSocket("bus", "/$servicebus/websocket"), wsproto.WSConnection(wsproto.ConnectionType.SERVER)
+    client = ClientWebSocket("bus", "/$servicebus/websocket")
+    server = wsproto.WSConnection(wsproto.ConnectionType.SERVER)
     client.start()
     server.receive_data(client.take())
     assert next(server.events()).subprotocols == ["amqp", "AMQPWSB10"]
