@@ -6,7 +6,7 @@ import json
 import os
 import sqlite3
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from itertools import chain
 from pathlib import Path
@@ -29,6 +29,7 @@ from jmsish.stores.directory import (
 )
 from jmsish.stores.errors import damaged, is_corruption, translate_errors
 from jmsish.stores.identity import FileWatch, check_files, set_stamp
+from jmsish.stores.repacking import Gaps
 from jmsish.stores.reserve import DiskReserve
 
 FORMAT_VERSION: Final = 2
@@ -36,6 +37,9 @@ APPLICATION_ID: Final = int.from_bytes(b"JMSH", "big")
 
 _RECHECK_SECONDS: Final = 0.02
 """The files are checked after every write, and also before it if the last check is older than this."""
+_REPACK_SECONDS: Final = 1.0
+"""How long a write that lacks space may spend on freeing pages. The next one continues."""
+_LOG_PAGES: Final = 1000
 _LARGE_WRITE: Final = 500
 """Records from which a write without sends starts with a checkpoint, because its log might leave no room for one."""
 _MAX_VARIABLES: Final = 999
@@ -124,6 +128,7 @@ class SqliteStore:
             # Without a log to replay, "immutable" keeps SQLite from creating its side files.
             self._database = connect(directory, "mode=ro" if has_log else "immutable=1")
             self._resources = resources.pop_all()
+        self._gaps = Gaps()
         self._version = 0
         self._checked_at = 0.0
 
@@ -163,13 +168,13 @@ class SqliteStore:
 
     def _restamp(self) -> None:
         """Give the database a new stamp, so that no earlier copy matches its log."""
-        interval = self._pragma("wal_autocheckpoint")
         # Until a checkpoint, the database has the old stamp, so the log must have both.
         self._pragma("wal_autocheckpoint = 0")
         with suppress(sqlite3.OperationalError):  # a full disk must not keep the broker from starting
             self._database.execute(f"PRAGMA user_version = {self._version}")
             set_stamp(self._database)
-        self._pragma(f"wal_autocheckpoint = {interval}")
+        # A checkpoint can grow the database by the size of the log, which must therefore be well within the reserve.
+        self._pragma(f"wal_autocheckpoint = {min(_LOG_PAGES, self._reserve.size // 4 // self._pragma('page_size'))}")
         self._checkpoint()
 
     def _pragma(self, text: str) -> int:
@@ -190,13 +195,7 @@ class SqliteStore:
                 self._check_space(changes)
             elif len(changes.messages) >= _LARGE_WRITE:
                 self._checkpoint()
-            try:
-                self._transact(changes)
-            except sqlite3.OperationalError:
-                if not self._reserve.release():
-                    raise
-                self._checkpoint()
-                self._transact(changes)
+            self._attempt(lambda: self._transact(changes))
         except (sqlite3.Error, OSError, MemoryError) as error:
             reason = error.strerror if isinstance(error, OSError) else str(error) or "the broker is out of memory"
             if is_corruption(error):
@@ -207,29 +206,37 @@ class SqliteStore:
             self.files.check()
             self._checked_at = monotonic()
 
+    def _attempt(self, transaction: Callable[[], None]) -> None:
+        """Run a transaction. If that fails, release the reserve's ballast and try again."""
+        while True:
+            try:
+                return transaction()
+            except BaseException as error:
+                released = isinstance(error, sqlite3.OperationalError) and self._reserve.release()
+                self._undo()
+                if not released:
+                    raise
+
     def _transact(self, changes: Changes) -> None:
-        database = self._database
         # Formats 1 and 2 differ only in definitions, and the first write of definitions replaces all of them.
         version = FORMAT_VERSION if changes.definitions else self._version
         # Setting the version writes the first page, which gives a new log its stamp.
         needs_header = self.files.checkpointed or version != self._version
-        try:
-            if not needs_header and (rows := _as_sends(changes)):
-                self._insert("INSERT INTO sends", rows)
-                return
-            database.execute("BEGIN IMMEDIATE")
-            if needs_header:
-                database.execute(f"PRAGMA user_version = {version}")
-            self._apply(changes)
-            database.execute("COMMIT")
-        except BaseException:
-            self._undo()
-            raise
+        if not needs_header and (rows := _as_sends(changes)):
+            self._insert("INSERT INTO sends", rows)
+            return
+        self._database.execute("BEGIN IMMEDIATE")
+        if needs_header:
+            self._database.execute(f"PRAGMA user_version = {version}")
+        self._apply(changes)
+        self._database.execute("COMMIT")
         self._version, self.files.checkpointed = version, False
 
     def _apply(self, changes: Changes) -> None:
         messages, definitions = changes.messages, changes.definitions
         deletions = [key for key, record in messages.items() if record is None]
+        if deletions:
+            self._gaps.add(min(deletions)[0], max(deletions)[0])
         self._insert_bodies(changes.bodies)
         self._insert("REPLACE INTO messages", [record for record in messages.values() if record is not None])
         self._insert("INSERT INTO record_deletions" if changes.keeps_bodies else "INSERT INTO deletions", deletions)
@@ -287,10 +294,12 @@ class SqliteStore:
         size, free = sum(map(len, changes.bodies.values())), self._reserve.free_space()
         reserve = self._reserve.size if changes.has_sends else self._reserve.size // 2
         shortfall = 2 * size + reserve - free  # a body is written to the log and then to the database
-        if shortfall > 0 and self._pragma("freelist_count") * self._pragma("page_size") < shortfall:
-            raise StoreError(
-                f"cannot write to the broker's store: the disk is full ({free} bytes free, {reserve} reserved)"
-            )
+        deadline = monotonic() + _REPACK_SECONDS
+        while shortfall > 0 and self._pragma("freelist_count") * self._pragma("page_size") < shortfall:
+            if not self._gaps or monotonic() > deadline:
+                detail = f"{free} bytes free, {reserve} reserved"
+                raise StoreError(f"cannot write to the broker's store: the disk is full ({detail})")
+            self._attempt(lambda: self._gaps.close_some(self._database))
 
     def read(self, body_ids: Sequence[int]) -> dict[int, bytes]:
         if monotonic() - self._checked_at > _RECHECK_SECONDS:

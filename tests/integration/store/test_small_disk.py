@@ -66,6 +66,15 @@ def test_removing_one_of_two_interleaved_queues_frees_space(disk, removal):
         assert {queue.name: queue.depth for queue in broker.queues() if queue.depth} == {"orders": depth, "other": 1}
 
 
+def test_gaps_between_the_messages_of_other_queues_are_reused(disk):
+    with jmsish.EmbeddedBroker(store=disk / "data") as broker:
+        fill(broker.url, ["a", "b", "c", "unwanted"], size=1700)
+        depth = broker.queue("unwanted").purge()
+        fill(broker.url, ["new"], size=1700)
+        assert broker.queue("new").depth > 0.4 * depth
+    assert command("check", disk / "data") == 0
+
+
 def test_expiry_that_does_not_fit_is_postponed_until_there_is_space(disk):
     clock, large = Clock(), os.urandom(5 * MIB)
     with jmsish.EmbeddedBroker(store=disk / "data", clock=clock) as broker:
