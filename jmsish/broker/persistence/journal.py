@@ -188,7 +188,7 @@ class Journal:
         return True
 
     def when_moves_fit(self, callback: Callable[[], None]) -> None:
-        """Call back once ``moves`` is no longer full."""
+        """Call back after the next batch that leaves ``moves`` not full."""
         self._movers.append(callback)
 
     def release_body(self, body: Body) -> None:
@@ -258,6 +258,8 @@ class Journal:
         if self.moves.quota == 0:
             self.moves.quota = 1
             self._wake()
+        elif self._movers:
+            self.after_sync(lambda error: None)
 
     def take_batch(self) -> Batch | None:
         """Return the pending work, or None. :meth:`complete` must be called before the next batch is taken."""

@@ -442,7 +442,7 @@ class StoredQueue(Queue):
         outbound = self._outbound
         while outbound and not self.deleted:
             entry, history, _ = outbound[0]
-            if self.journal.moves.is_full:
+            if self.journal.moves.is_full or not _can_allocate(history.body.size):
                 self.journal.when_moves_fit(self._continue_moves)
                 return
             if history.queue_id and not entry.payload and history.body.data is None:
@@ -593,6 +593,14 @@ class StoredQueue(Queue):
         self.definition_changed()
         self.reset_mark_if_idle()
         super().clear()
+
+
+def _can_allocate(size: int) -> bool:
+    """Return whether there is memory for a copy of a large body. Messages in transit can use it up for a while."""
+    try:
+        return size <= READ_AHEAD_BYTES or bool(bytes(size))  # untouched pages cost no time
+    except MemoryError:
+        return False
 
 
 def _body_at(block: Block, index: int) -> Body | None:

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from jmsish.broker.persistence import moves
+from jmsish.broker.persistence import moves, queue
 from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, AmqpError, Modified, Rejected
 from jmsish.codec.transactions import Discharge
 from jmsish.stores import pieces
@@ -199,6 +199,16 @@ def test_postponed_moves_use_bounded_memory_and_keep_their_order(world, cause, m
     remaining = world.bodies("DLQ")
     assert remaining == names(20)[20 - len(remaining) :]
     assert world.rows("bodies") == len(remaining) + 1
+
+
+@causes
+def test_move_waits_while_there_is_no_memory_for_the_copy(world, cause, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(queue, "_can_allocate", lambda size: False)
+        move_to_dead_letters(world, cause, "a")
+        assert world.queue().depth == 2
+    free_disk(world)
+    assert (world.bodies(), world.bodies("DLQ")) == (["stays"], ["a"])
 
 
 def test_purge_removes_the_messages_that_wait_for_their_move(world, monkeypatch):
