@@ -249,16 +249,23 @@ class SqliteStore:
     def _insert_bodies(self, bodies: dict[int, bytes]) -> None:
         rows = []
         for body_id, data in bodies.items():
-            if sys.version_info >= (3, 11) and len(data) > _MAX_STATEMENT_BYTES:
-                # As a parameter, the body would be copied twice, and one copy would stay with the statement.
-                statement = "REPLACE INTO bodies VALUES (?, ?, zeroblob(?))"
-                self._database.execute(statement, (body_id, crc32(data), len(data)))
-                with self._database.blobopen("bodies", "data", body_id) as blob:
-                    blob.write(data)
+            if len(data) > _MAX_STATEMENT_BYTES:
+                self._insert_large(body_id, data)
             else:
                 rows.append((body_id, crc32(data), data))
         largest = max((len(row[2]) for row in rows), default=1)
         self._insert("REPLACE INTO bodies", rows, max_rows=max(1, _MAX_STATEMENT_BYTES // largest))
+
+    def _insert_large(self, body_id: int, data: bytes) -> None:
+        """Insert a body. As a parameter, it is copied twice, and one copy stays with the cached statement."""
+        if sys.version_info >= (3, 11):
+            self._database.execute("REPLACE INTO bodies VALUES (?, ?, zeroblob(?))", (body_id, crc32(data), len(data)))
+            with self._database.blobopen("bodies", "data", body_id) as blob:
+                blob.write(data)
+        else:
+            statement = "INSERT OR REPLACE INTO bodies SELECT ?1, ?2, ?3 WHERE ?1 > 0"
+            self._database.execute(statement, (body_id, crc32(data), data))
+            self._database.execute(statement, (0, 0, b""))  # inserts nothing, but frees that copy
 
     def _insert(self, statement: str, rows: Sequence[Sequence[Any]], max_rows: int = _MAX_VARIABLES) -> None:
         """Insert many rows per statement. ``executemany`` would compete with the broker for the GIL after every row."""

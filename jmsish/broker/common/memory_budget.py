@@ -6,7 +6,7 @@ number of bytes, the *headroom*. Arriving messages use it up, and only then are 
 
 from __future__ import annotations
 
-from sys import maxsize
+from sys import maxsize, version_info
 from typing import Final
 
 # What a message costs in each of its queues, in bytes, measured on 64-bit CPython.
@@ -24,6 +24,11 @@ MAX_OVERHEAD: Final = INDEX_BYTES + 2 * DEADLINE_BYTES + POSITION_BYTES + GROUP_
 
 DEFAULT_SHARE: Final = 3
 """By default messages get a third of the available memory."""
+_MESSAGE_COPIES: Final = 2 if version_info >= (3, 11) else 3
+"""How many copies of a message exist briefly while it is received, stored or dead-lettered.
+
+Before Python 3.11, ``sqlite3`` cannot write a body without copying it twice.
+"""
 _MEASUREMENTS: Final = 16
 """One measurement grants at most the limit divided by this number.
 
@@ -48,8 +53,10 @@ class MemoryBudget:
 
         It is at least the default limit, so that a small configured ``limit`` does not restrict the index.
         """
-        self.max_message_size = min(self.limit, self.process_limit // 2) if self.limit < maxsize else maxsize
-        """Receiving, storing or dead-lettering a message briefly needs up to three times its size beside the budget."""
+        self.max_message_size = self.limit
+        """The largest message whose copies fit into another ``process_limit`` of memory."""
+        if self.process_limit < maxsize:
+            self.max_message_size = min(self.limit, self.process_limit // _MESSAGE_COPIES)
         self.queued = 0
         """Bytes of messages that exist only in memory, at the last measurement."""
         self.store_overhead = 0

@@ -6,6 +6,7 @@ import uuid
 import pytest
 
 import jmsish
+from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.cli.main import main
 from tests.integration.store.support import broker_process, receive, send
 
@@ -52,7 +53,7 @@ def test_tiny_messages(tmp_path, capsys, limit=150 * MIB):
     "mode", [jmsish.DeliveryMode.PERSISTENT, pytest.param(jmsish.DeliveryMode.NON_PERSISTENT, marks=pytest.mark.slow)]
 )
 def test_largest_message_can_be_dead_lettered_beside_a_backlog(tmp_path, mode, limit=360 * MIB):
-    config, largest = tmp_path / "broker.toml", bytes(limit // 6 - 1000)
+    config, largest = tmp_path / "broker.toml", bytes(MemoryBudget(None, limit).max_message_size - 1000)
     config.write_text("[queues.files]\nmax_delivery_attempts = 1\n")
     with broker_process("--store", tmp_path / "data", "--config", config, ulimit=f"-v {limit >> 10}") as (process, url):
         with pytest.raises(jmsish.JMSError, match="limits.max_memory"):
