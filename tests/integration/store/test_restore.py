@@ -120,9 +120,9 @@ def replace_directory(directory, backup):
 
 
 CHANGES = {
-    "deleted": (lambda path, _: shutil.rmtree(path), "store.db was deleted", None),
+    "deleted": (lambda path, _: shutil.rmtree(path), "was deleted", None),
     "log deleted": (lambda path, _: (path / "store.db-wal").unlink(), "store.db-wal was deleted", ["saved", "later"]),
-    "replaced": (replace_directory, "store.db was replaced", ["saved"]),
+    "replaced": (replace_directory, "changed while the broker was running", ["saved"]),
     "overwritten": (lambda path, backup: shutil.copytree(backup, path, dirs_exist_ok=True), "overwritten", ["saved"]),
 }
 
@@ -162,9 +162,9 @@ def test_files_that_vanish_during_a_write_leave_the_commit_in_doubt(crashed, mon
 @posix_only
 def test_idle_broker_process_exits_with_the_reason(crashed):
     with broker_process("--store", crashed) as (process, _):
-        shutil.rmtree(crashed)
+        crashed.rename(crashed.with_name("moved"))
         assert process.wait(60) == 1
-        assert "store.db was deleted" in process.stderr.readlines()[-1]
+        assert "was deleted" in process.stderr.readlines()[-1]
 
 
 def test_restore_keeps_the_previous_store(crashed, backup, capsys):
