@@ -34,6 +34,7 @@ from jmsish.codec.message import MessageTemplate, encode_for_send
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError
 from jmsish.message import Message, body_to_message, copy_send_headers, is_message
+from jmsish.message.factory import JSON_CONTENT_TYPE, JSONText
 from jmsish.modes import DeliveryMode
 
 DEFAULT_PRIORITY = 4  # JMS 3.1, 3.4.10
@@ -201,7 +202,7 @@ class BaseProducer(ProducerSettings):
 
         The message is None if the body could be encoded without creating one, unless ``needs_message`` is set.
         """
-        is_bare_body = body.__class__ is str or not is_message(body)
+        is_bare_body = body.__class__ is str or body.__class__ is JSONText or not is_message(body)
         if body is ...:
             raise TypeError("nothing to send: pass a message, a body, json= or stream=")
         if needs_message or overrides != _NO_OVERRIDES or self._delivery_delay or not is_bare_body:
@@ -238,9 +239,10 @@ class BaseProducer(ProducerSettings):
 
     def _encode_body(self, body: Any, destination: Destination) -> bytes:
         """Encode a body from a cached template, without creating a message object. This is the fast path."""
+        is_json = body.__class__ is JSONText
         key = (
             destination, self._delivery_mode, self._priority, self._time_to_live, self._disable_message_id,
-            self._disable_message_timestamp,
+            self._disable_message_timestamp, is_json,
         )  # fmt: skip
         template = self._template
         connection = self._core.session.connection
@@ -256,10 +258,11 @@ class BaseProducer(ProducerSettings):
                 stamped=not self._disable_message_timestamp,
                 jmsx_user_id=connection.user_id,
                 annotated=connection.options.jms_annotations,
+                content_type=JSON_CONTENT_TYPE if is_json else None,
             )
         core = self._core
         number = core.sequence_number = core.sequence_number + 1
-        if body.__class__ is str:
+        if body.__class__ is str or is_json:
             return template.encode_text(body, number, int(connection.clock() * 1000))
         return template.encode(body, number, connection.wall_milliseconds())
 

@@ -319,7 +319,8 @@ class WorkerSession:
             await self._driver.run(session._core.wait_for_transaction())
             return reason if is_careful else None
         try:
-            await session.commit()
+            # Session.commit adds the span. Its checks and its wait for sends are not needed here.
+            await (self._driver.run(session._core.commit()) if self.core.telemetry is None else session.commit())
         except TransactionRolledBackError as error:
             self._driver.call(self._held.restore, deliveries)
             if not self._held.holds(deliveries[0]):

@@ -217,7 +217,7 @@ class Slot:
             if message is None:
                 return False
             job = self._take(message)
-        if job.message.delivery_count == 1 or not job.route.policy.is_suspect(job.message):
+        if not session.consumer._core.prefetch and not job.route.policy.is_suspect(job.message):
             session.set_prefetch(self._batch.prefetch)
         await self._process_batch(job)
         return True
@@ -422,12 +422,11 @@ class Slot:
         jobs = self._jobs
         if error is not None:
             jobs[0].failure = classify_send(error)
-        done = [job for job in jobs if job.is_committed]
-        if not done:
-            return
-        self._jobs = [] if len(done) == len(jobs) else [job for job in jobs if not job.is_committed]
-        self._problem = None
-        for job in done:
+        self._jobs = [job for job in jobs if not job.is_committed]
+        for job in jobs:
+            if not job.is_committed:
+                continue
+            self._problem = None
             if job.reply is not None:
                 await self._session.send_reply(job.reply)
             removal, counters = job.removal, self._counters[job.route]

@@ -23,7 +23,8 @@ from jmsish._api.producer import set_properties
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, MessageFormatError
-from jmsish.message import Message, body_to_message, json_message
+from jmsish.message import Message, body_to_message, json_body, json_message
+from jmsish.message.factory import JSONText
 from jmsish.modes import DeliveryMode
 
 
@@ -183,7 +184,8 @@ class ListenerContext:
             _check_option_values(options, validate_names and not is_lenient)
         content: Message | str
         if body is ... and json is not ...:
-            content = json_message(json)
+            # Outside a worker, a test inspects the content, and speed does not matter.
+            content = json_message(json) if self.destination is None else JSONText(json_body.dumps(json))
         elif isinstance(body, str) and json is ...:
             content = body if body.isascii() else _check_text(body)
         else:

@@ -175,6 +175,9 @@ def _is_text(data: bytes, charset: str) -> bool:
     return True
 
 
+JSON_CONTENT_TYPE = "application/json"
+
+
 def json_message(value: object) -> TextMessage:
     """Create a TextMessage with a JSON body and the content type ``application/json``.
 
@@ -187,8 +190,18 @@ def json_message(value: object) -> TextMessage:
         MessageFormatError: The value contains another type, NaN, infinity, a secret or a circular reference, or a
             field that would be decoded as another value.
     """
-    message = TextMessage(json_body.dumps(value))
-    message._content_type = "application/json"
+    return _json_text_message(json_body.dumps(value))
+
+
+class JSONText(str):
+    """Encoded JSON as a body. A producer can send it from a template, without creating a message."""
+
+    __slots__ = ()
+
+
+def _json_text_message(text: str) -> TextMessage:
+    message = TextMessage(text)
+    message._content_type = JSON_CONTENT_TYPE
     return message
 
 
@@ -207,7 +220,7 @@ def body_to_message(body: Any, validate_property_names: bool = True) -> Message:
         MessageFormatError: The value, or an item in it, has an unsupported type.
     """
     if isinstance(body, str):
-        return TextMessage(body)
+        return _json_text_message(str(body)) if type(body) is JSONText else TextMessage(body)
     if body is None:
         return Message()
     if isinstance(body, (bytes, bytearray, memoryview)):

@@ -286,9 +286,10 @@ class MessageTemplate:
         stamped: bool = True,
         jmsx_user_id: str | None = None,
         annotated: bool = True,
+        content_type: str | None = None,
     ) -> None:
         self._settings = SendSettings(
-            destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id, annotated=annotated
+            destination, prefixes, delivery_mode, priority, ttl, jmsx_user_id, content_type, annotated=annotated
         )
         self._ttl = ttl
         self._stamped = stamped

@@ -505,3 +505,20 @@ def test_context_can_be_a_keyword_parameter(worker, jms, broker):
     jms.send("in", "a")
     run_until(worker, processed=1)
     assert take_bodies(broker.url, "out") == ["a!"]
+
+
+def test_json_and_text_sends_keep_their_content_types(worker, jms, broker):
+    @worker.listener("in")
+    def handle(message, context):
+        for options in ({}, {"priority": 9}):
+            context.send("out", json="é" * 300, **options)
+            context.send("out", "text", **options)
+            context.send("out", json=[1], **options)
+        assert context.sent[0].message.content_type == "application/json"
+
+    jms.send("in", "a")
+    run_until(worker, processed=1)
+    found = [
+        (each.content_type, each.json() if each.content_type else each.body) for each in take(broker.url, "out", 6)
+    ]
+    assert found == 2 * [("application/json", "é" * 300), (None, "text"), ("application/json", [1])]
