@@ -320,7 +320,12 @@ class _Supervisor:
 
     def _watch(self) -> None:
         for slot in self._watched:
-            slot.watch()
+            if finished := slot.watch():
+                Task(partial(self._commit_early, slot, finished), f"{slot.name} commit")
+
+    async def _commit_early(self, slot: Slot, finished: Event) -> None:
+        _current_supervisor.set(self)  # an observer may call stop()
+        await slot.commit_early(finished)
 
     async def _run_slot(self, slot: Slot) -> None:
         _current_supervisor.set(self)

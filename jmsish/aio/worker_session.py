@@ -134,6 +134,7 @@ class WorkerSession:
                 await self._driver.run(consumer.withdraw_surplus_credit())
             else:
                 await self._driver.run(consumer.session.requeue([consumer], self.core.request_deadline()))
+            self._driver.flush()  # before a handler can kill the process
 
     def interrupt(self) -> None:
         """End a receive that is waiting, without waiting for the broker. Messages in hand can still be committed."""
@@ -285,6 +286,8 @@ class WorkerSession:
 
         Return the error if it is certain to belong to a job, which is so only if that job was sent alone.
         """
+        # A job whose last send raised is not in _sent, but its earlier sends may be pending.
+        is_alone = len(self._sent) == 1 and (not self._pending or self._pending[-1][0] is self._sent[0])
         error = await self._confirm() if self._pending else None
         jobs, self._sent = self._sent, []
         must_roll_back, self._must_roll_back = self._must_roll_back, False
@@ -298,7 +301,7 @@ class WorkerSession:
         if self._is_presettled:
             assert self._controller is not None
             self._controller.presettles, self._is_presettled = True, False
-        return error if len(jobs) == 1 else None
+        return error if is_alone else None
 
     async def _acknowledge(self, jobs: list[Job]) -> None:
         if not jobs or not self._driver.call(self._held.accept, [job.delivery for job in jobs]):

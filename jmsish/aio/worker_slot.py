@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from time import monotonic
 from typing import Any
 
-from jmsish.aio.concurrency import Event, HandlerRunner, Semaphore, Task, call_observer
+from jmsish.aio.concurrency import Event, HandlerRunner, Semaphore, call_observer
 from jmsish.aio.pool import SharedConnection
 from jmsish.aio.worker_session import Abandoned, WorkerSession
 from jmsish.app.batching import BatchSizer
@@ -24,7 +24,7 @@ from jmsish.app.dead_letters import Retry, create_dead_letter, create_error_repl
 from jmsish.app.handlers import create_reply
 from jmsish.app.health import DURATION_BOUNDS, Counters, SlotState
 from jmsish.app.job import Job
-from jmsish.app.policy import Action, Cause, Decision, Failure, classify_send, error_type
+from jmsish.app.policy import Action, Cause, Decision, Failure, classify_send, error_text, error_type
 from jmsish.app.routing import ListenerGroup, Source
 from jmsish.client.vendors.rabbitmq_streams import StreamPosition
 from jmsish.errors import (
@@ -112,11 +112,11 @@ class Slot:
             return state._replace(problem=f"{job.route.name} has exceeded its time_limit on {job}")
         return state
 
-    def watch(self) -> None:
-        """Report a handler that is overdue, and commit the messages that a slow one holds up."""
+    def watch(self) -> Event | None:
+        """Report an overdue handler. If a slow one holds up finished messages, return what ``commit_early`` needs."""
         running = self._running
         if running is None:
-            return
+            return None
         job, seconds = running[0], monotonic() - running[1]
         limit = job.route.settings.time_limit
         if limit is not None and seconds > limit and running is not self._reported_overdue:
@@ -124,8 +124,7 @@ class Slot:
             overdue = TimeoutError(f"still running after its time_limit of {limit:g} s")
             exc_info = overdue.with_traceback(self._runner.traceback())
             _log.error("%s is overdue on %s", job.route.name, job, exc_info=exc_info)
-        if seconds > SLOW_HANDLER_SECONDS and (finished := self._take_offer()):
-            Task(lambda: self._commit_early(finished), f"{self.name} commit")
+        return self._take_offer() if seconds > SLOW_HANDLER_SECONDS else None
 
     def interrupt(self) -> None:
         """Wake the slot if it is waiting for a message."""
@@ -170,10 +169,6 @@ class Slot:
             await self._subscribe()
             while await self._process_next():
                 pass
-        except BaseException as error:
-            if not isinstance(error, Exception) and self._jobs:
-                self._jobs.pop()  # its handler has ended the worker, so the broker must count this delivery
-            raise
         finally:
             self._is_idle = False
             self._stream_position = session.stream_position or self._stream_position
@@ -349,6 +344,9 @@ class Slot:
                 job.failure = Failure(Cause.PERMANENT, error)
             else:
                 job.failure = job.route.policy.classify(error)
+        except BaseException:
+            self._jobs.remove(job)  # its handler has ended the worker, so the broker must count this delivery
+            raise
         if self._early_commit_error is not None:
             failure, self._early_commit_error = self._early_commit_error, None
             raise failure
@@ -395,7 +393,8 @@ class Slot:
         except IndexError:
             return None
 
-    async def _commit_early(self, finished: Event) -> None:
+    async def commit_early(self, finished: Event) -> None:
+        """Commit the finished messages beside the running handler, and then give the session back."""
         try:
             await self._commit()
         except BaseException as error:
@@ -511,7 +510,7 @@ class Slot:
         return job.route.policy.pause_has_ended(job, monotonic())
 
     def _report_pause(self, job: Job, situation: str, error: Exception) -> None:
-        self._problem = f"{situation}: {error_type(error)}: {error}"
+        self._problem = f"{situation}: {error_type(error)}: {error_text(error)}"
         if situation != job.reported:
             job.reported = situation
             self._counters[job.route].paused += 1

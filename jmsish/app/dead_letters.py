@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import traceback
-from contextlib import suppress
 from typing import NamedTuple
 
 from jmsish._api.arguments import AbsoluteExpiry
 from jmsish.app.context import OutgoingMessage, SendOptions
 from jmsish.app.handlers import create_reply
-from jmsish.app.policy import Decision, error_type
+from jmsish.app.policy import Decision, error_text, error_type
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message, TextMessage
@@ -96,10 +95,7 @@ def read_retry(message: Message, queue: Destination) -> Retry | None:
 
 def create_error_reply(request: Message, error: Exception) -> OutgoingMessage | None:
     """Return the reply for which ``JMSTemplate.request`` raises ``RemoteError``, or None if there is no reply-to."""
-    text = ""
-    with suppress(Exception):  # an application's __str__ can fail
-        text = str(error)
-    reply = TextMessage(_shorten(text, MAX_ERROR_LENGTH))
+    reply = TextMessage(_shorten(error_text(error), MAX_ERROR_LENGTH))
     reply.properties[REMOTE_ERROR] = error_type(error)
     return create_reply(request, reply)
 

@@ -17,15 +17,18 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from jmsish._api.arguments import check_integer
 from jmsish.client.errors import is_target_full, is_unroutable
+from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.destination import Destination
 from jmsish.errors import (
     ConnectionLostError,
     DeadLetter,
     InvalidDestinationError,
     JMSError,
+    JMSSecurityError,
     MessageFormatError,
     OperationTimeoutError,
     TransactionRolledBackError,
+    UnsupportedFeatureError,
 )
 from jmsish.message import Message
 
@@ -34,6 +37,7 @@ if TYPE_CHECKING:
 
 _MIN_PAUSE_DELAY = 0.01
 _MAX_PAUSE_DELAY = 5.0  # short, so that work resumes soon after an outage
+_MIN_EXTRA_ATTEMPT_DELAY = 0.1
 _MAX_JITTER = 1.25
 _SUSPECT_DELIVERIES = 3  # a single redelivery is normal after a restart or a lost connection
 
@@ -159,7 +163,10 @@ class RetryPolicy:
         if progress.removal is not None:
             if progress.removal.action is Action.REQUEUE:
                 return progress.removal._replace(action=Action.RETRY)
-            return Decision(Action.PAUSE, error, self._next_pause(progress))
+            delay = self._next_pause(progress)
+            if not progress.removal.is_final and progress.attempts:  # another attempt follows, so keep its backoff
+                delay = max(delay, self.delay(progress.attempts), min(_MIN_EXTRA_ATTEMPT_DELAY, self.max_backoff))
+            return Decision(Action.PAUSE, error, delay)
         if cause is Cause.UNAVAILABLE:
             if self.pause_has_ended(progress, now):
                 return Decision(Action.DEAD_LETTER, error, note=f"paused for max_pause, {self.max_pause:g} s")
@@ -205,6 +212,9 @@ def is_unwanted(request: Message, destination: Destination, error: Exception) ->
     if not isinstance(error, JMSError):
         return False
     if destination.is_temporary:  # brokers report a deleted one in many ways
+        is_unsendable = isinstance(error, (MessageFormatError, UnsupportedFeatureError, JMSSecurityError))
+        if is_unsendable or error.condition in (MESSAGE_SIZE_EXCEEDED, "amqp:not-implemented"):
+            return False
         return classify_send(error).cause is Cause.FAILED
     if destination == request.jms_reply_to:
         return is_unroutable(error) or isinstance(error, InvalidDestinationError)
@@ -217,3 +227,11 @@ def error_type(error: BaseException) -> str:
         if not cls.__module__.startswith("jmsish.") or cls.__module__ == JMSError.__module__:
             break
     return cls.__name__
+
+
+def error_text(error: BaseException) -> str:
+    """Return an exception's text, or nothing if the application's ``__str__`` fails."""
+    try:
+        return str(error)
+    except Exception:
+        return ""

@@ -121,7 +121,7 @@ class ListenerGroup:
 
     def remember(self, message_id: str | None, progress: Progress) -> None:
         """Keep a message's attempts and pause across a reconnect."""
-        if message_id is not None:
+        if message_id is not None and (progress.attempts or progress.paused_at is not None):
             kept = self.history[message_id] = Progress()
             kept.attempts, kept.paused_at = progress.attempts, progress.paused_at
             if len(self.history) > _MAX_REMEMBERED:  # the oldest was probably redelivered elsewhere

@@ -321,7 +321,12 @@ class _Supervisor:
 
     def _watch(self) -> None:
         for slot in self._watched:
-            slot.watch()
+            if finished := slot.watch():
+                Task(partial(self._commit_early, slot, finished), f"{slot.name} commit")
+
+    def _commit_early(self, slot: Slot, finished: Event) -> None:
+        _current_supervisor.set(self)  # an observer may call stop()
+        slot.commit_early(finished)
 
     def _run_slot(self, slot: Slot) -> None:
         _current_supervisor.set(self)

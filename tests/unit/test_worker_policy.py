@@ -102,3 +102,13 @@ def test_prefetch_follows_the_listener_and_then_the_broker(prefetch, broker_limi
     batch = BatchSizer(Flow(1, "auto", prefetch), transacted=True, max_prefetch=broker_limit)
     grow(batch, 1e-5, 0.02)
     assert batch.prefetch == expected
+
+
+def test_backoff_keeps_growing_while_the_dead_letter_is_refused():
+    policy, progress, delays = make_policy(), Progress(), []
+    progress.attempts = 2
+    for _ in range(3):
+        progress.removal = policy.decide(progress, Failure(Cause.FAILED, ERROR), 0, None)
+        delays.append(policy.decide(progress, Failure(Cause.UNAVAILABLE, ERROR), 0, None).delay)
+        progress.removal = None
+    assert delays == [4, 8, 16]

@@ -120,3 +120,18 @@ def test_client_forgets_committed_deliveries(app, broker, profile):
         consumer = worker._supervisor.slots[0]._session.consumer._core
         wait_for(lambda: not consumer.session.engine_session.incoming)
         assert consumer.unsettled == 0
+
+
+def test_observer_can_stop_the_worker_during_an_early_commit(broker):
+    worker, stopped = jmsish.Worker(broker.url), threading.Event()
+    worker.listener("in", batch_size="auto")(lambda message: message.body == "25" and stopped.wait(TIMEOUT) or None)
+
+    @worker.observer
+    def stop(context, error):
+        if context.message.body == "24":
+            worker.stop()
+            stopped.set()
+
+    fill(broker, 40)
+    with worker:
+        assert stopped.wait(TIMEOUT)

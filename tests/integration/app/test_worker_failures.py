@@ -174,7 +174,13 @@ def test_only_the_message_that_kills_the_process_is_dead_lettered(broker, option
 
 def test_running_worker_returns_its_prefetch_before_a_suspect(worker, jms, broker):
     acquired = {}
-    worker.listener("in", prefetch=10)(lambda message: acquired.update({message.body: broker.queue("in").acquired}))
+
+    @worker.listener("in", prefetch=10)
+    def handle(body: str):
+        if body != "fresh":
+            wait_for(lambda: broker.queue("in").acquired == 1)  # the broker may not have read the releases yet
+        acquired[body] = broker.queue("in").acquired
+
     with jmsish.connect(broker.url) as connection:
         session = connection.create_session(transacted=True)
         consumer = session.create_consumer("in", prefetch=0)
@@ -385,3 +391,53 @@ def test_handler_that_never_ran_is_not_committed(worker, jms, broker, function):
     jms.send("in", "a")
     run_until(worker, dead_lettered=1)
     assert "returned a generator" in take(broker.url, "in.dead")[0].properties["jmsish_error"]
+
+
+SMALL_MESSAGES = pytest.mark.parametrize("broker", [{"policy": {"max_message_size": 2000}}], indirect=True)
+
+
+@SMALL_MESSAGES
+def test_rejection_of_a_neighbours_send_is_not_blamed_on_a_good_message(app, jms, broker):
+    broker.declare_queue("undelayed", delayed_delivery=False)
+    worker = app.Worker(broker.url, profile="artemis")
+
+    @worker.listener("in", batch_size=2, prefetch=10, max_attempts=1)
+    def handle(body: str, context):
+        if body == "bad":
+            context.send("undelayed", body, delivery_delay=5)  # rejected by the broker
+            context.send("out", 3000 * body)  # refused before it is sent
+            return
+        wait_for(lambda: broker.queue("in").available == 0)
+        context.send("out", body)
+
+    bodies = ["good", "bad", "first", "second", "third", "bad"]  # whichever way they pair up
+    for body in bodies:
+        jms.send("in", body)
+    run_until(worker, processed=4, dead_lettered=2)
+    assert take_bodies(broker.url, "in.dead", 2) == ["bad", "bad"]
+
+
+@SMALL_MESSAGES
+def test_oversized_send_to_a_live_requester_is_a_failure(worker, jms, broker):
+    worker.listener("in", max_attempts=1)(lambda message, context: context.send(message.jms_reply_to, 3000 * "a"))
+    with jmsish.connect(broker.url) as connection:
+        jms.send("in", "a", reply_to=connection.create_session().create_temporary_queue())
+        run_until(worker, dead_lettered=1)
+    assert worker.health.processed == 0
+
+
+def test_pause_survives_an_error_without_text(worker, jms):
+    class Unprintable(ConnectionError):
+        def __str__(self):
+            raise RuntimeError
+
+    errors = [Unprintable()]
+
+    @worker.listener("in", pause_on=ConnectionError, backoff=0)
+    def handle(message):
+        if errors:
+            raise errors.pop()
+
+    jms.send("in", "a")
+    run_until(worker, processed=1)
+    assert worker.health.paused == 1
