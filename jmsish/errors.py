@@ -232,13 +232,13 @@ class RemoteError(JMSError):
         text: The exception's text.
     """
 
-    def __init__(self, text: str, type: str = "Exception", **details: Any) -> None:
+    def __init__(self, text: str, type: str = "", **details: Any) -> None:
         super().__init__(text, **details)
         self.type = type
         self.text = text
 
     def __str__(self) -> str:
-        return f"{self.type}: {self.text}"
+        return f"{self.type}: {self.text}" if self.type else self.text
 
 
 class FreezeTimeoutError(OperationTimeoutError):

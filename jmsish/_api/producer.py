@@ -130,7 +130,6 @@ class BaseProducer(ProducerSettings):
     def __init__(self, core: ClientProducer) -> None:
         super().__init__()
         self._core = core
-        self._send_timeout = core.session.connection.options.send_timeout
         self._id_prefix = f"ID:{uuid.uuid4()}:"
         self._template_key: tuple[Any, ...] = ()
         self._template: MessageTemplate | None = None

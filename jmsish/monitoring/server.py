@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from jmsish._extras import install_hint
+from jmsish.app import Listeners
 from jmsish.errors import ResourceAllocationError
 from jmsish.monitoring.http import HttpServer, Response, Routes
 
@@ -113,7 +114,7 @@ def _classify(targets: tuple[Any, ...]) -> tuple[list[sync.Worker | aio.Worker],
     """Separate workers from the broker. The broker is imported only if there is one, which keeps a worker small."""
     workers, broker = [], None
     for target in dict.fromkeys(targets):
-        if hasattr(type(target), "health"):
+        if issubclass(type(target), Listeners) and hasattr(type(target), "health"):  # a worker of either API
             workers.append(target)
             continue
         from jmsish.embedded import EmbeddedBroker

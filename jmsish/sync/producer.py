@@ -92,7 +92,8 @@ class MessageProducer(BaseProducer, Closeable):
             if json is not ... or correlation_id is not None or reply_to is not None or type is not None:
                 message_or_body = self._compose(message_or_body, json, stream, correlation_id, reply_to, type)
             overrides = (delivery_mode, priority, time_to_live, delivery_delay, properties, message_id)
-            deadline = None if self._send_timeout is None else driver.time() + self._send_timeout
+            timeout = core.session.connection.options.send_timeout
+            deadline = None if timeout is None else driver.time() + timeout
             if not core.has_own_link:
                 core = driver.run(self._producer_for(target))
             if stream is not None:

@@ -7,6 +7,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
+from jmsish.cli.http import add_http_argument, serve_http
 from jmsish.contrib.django import create_worker, outbox
 from jmsish.contrib.django.management.base import report_to_console
 
@@ -17,6 +18,7 @@ class Command(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument("args", metavar="app_label", nargs="*", help="the applications to run (default: all)")
         parser.add_argument("--relay", action="store_true", help="also run the outbox relay in this process")
+        add_http_argument(parser)
 
     def handle(self, *app_labels: str, **options: Any) -> None:
         try:
@@ -25,5 +27,6 @@ class Command(BaseCommand):
             if type(error) is not LookupError:  # a KeyError in the project's own module needs its traceback
                 raise
             raise CommandError(str(error)) from error
-        with report_to_console(), outbox.relay() if options["relay"] else nullcontext():
+        relay = outbox.relay() if options["relay"] else nullcontext()
+        with report_to_console(), serve_http(options["http"], worker), relay:
             worker.run()
