@@ -169,7 +169,8 @@ class BaseProducer(ProducerSettings):
 
     def _producer_for(self, destination: Destination) -> Procedure[ClientProducer]:
         """Return the delegate for a destination. The time to attach it counts towards ``send_timeout``."""
-        return Deadline(self._core.session.connection, self._send_timeout).bound(self._core.producer_for(destination))
+        connection = self._core.session.connection
+        return Deadline(connection, connection.options.send_timeout).bound(self._core.producer_for(destination))
 
     def _compose(
         self,
