@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -18,44 +19,51 @@ from tests.support.docs.pages import ROOT, code_blocks
 from tests.support.platforms import WINDOWS, PythonProcess
 
 PAGE = "docs/how-to/recipes.md"
-SETUP, TENANT, SENTRY, PERIODIC, OTHER_TYPES = code_blocks(PAGE, "python")
+SETUP, LOGGING, TENANT, SENTRY, PERIODIC, OTHER_TYPES = code_blocks(PAGE, "python")
 
 PLACE_ORDER = """
+from sqlalchemy import create_engine
+from shop import outbox
+
 def place_order(number: int):
     with create_engine("sqlite:///shop.db").begin() as db:
         outbox.send(db, "orders", json={"id": number})
 """
-# Each defines post(), which places an order in a request from a tenant.
+# Each defines post(), which places an order in a request.
 DJANGO = """
-import django, django.conf, django.http, django.test, django.urls
+import django, django.http, django.test, django.urls
 
-django.conf.settings.configure(ROOT_URLCONF="shop", MIDDLEWARE=["shop.django_tenant"], ALLOWED_HOSTS=["testserver"])
 django.setup()
 urlpatterns = [django.urls.path("<int:number>", lambda request, number: django.http.HttpResponse(place_order(number)))]
 
-def post(number, tenant):
-    assert django.test.Client().post(f"/{number}", headers={"X-Tenant": tenant}).status_code == 200
+def post(number, headers):
+    assert django.test.Client().post(f"/{number}", headers=headers).status_code == 200
 """
 FASTAPI = """
 import socket, threading, urllib.request
 import fastapi, uvicorn
 
 app = fastapi.FastAPI()
-app.middleware("http")(fastapi_tenant)
 app.post("/{number}")(place_order)
 listener = socket.create_server(("127.0.0.1", 0))
 url, server = f"http://127.0.0.1:{listener.getsockname()[1]}", uvicorn.Server(uvicorn.Config(app, log_config=None))
 threading.Thread(target=server.run, args=[[listener]], daemon=True).start()
 
-def post(number, tenant):
-    request = urllib.request.Request(f"{url}/{number}", b"", {"X-Tenant": tenant})
+def post(number, headers):
+    request = urllib.request.Request(f"{url}/{number}", b"", headers)
     urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).close()
 """
-ORDERS = """
-post(1, "acme")
-place_order(2)
-post(3, "globex")
+REQUESTS = """
+from shop import as_tenant
 
+post(1, {"baggage": "tenant=acme,request_id=7"})
+post(2, {})
+post(3, {"baggage": "tenant=two%0Alines"})
+with as_tenant("globex"):
+    place_order(4)
+place_order(5)
+"""
+ORDERS = """
 @worker.listener("orders", middleware=[outbox.inbox])
 def bill(order: dict, attempt):
     attempt.send("parcels", json=order)
@@ -109,7 +117,17 @@ class Shop:
 
     def write(self, *blocks, api="jmsish"):
         setup = f"import {api}\n" + SETUP.replace("jmsish.Worker", f"{api}.Worker")
-        (self.directory / "shop.py").write_text("\n".join([setup, TENANT, *blocks]), encoding="utf-8")
+        (self.directory / "shop.py").write_text("\n".join([setup, LOGGING, TENANT, *blocks]), encoding="utf-8")
+
+    def run_web_application(self, *blocks):
+        """Run a program that sends requests to itself, with the recipe's prefix."""
+        (self.directory / "web.py").write_text("\n".join(blocks), encoding="utf-8")
+        (self.directory / "settings.py").write_text('ROOT_URLCONF = "__main__"\nALLOWED_HOSTS = ["testserver"]\n')
+        prefix = shutil.which(code_blocks(PAGE, "console")[0].split()[1], path=self.environment["PATH"])
+        environment = self.environment | {"DJANGO_SETTINGS_MODULE": "settings"}
+        # On Windows the prefix exits before the program, so wait for the end of the output too.
+        options = {"cwd": self.directory, "env": environment, "stdout": subprocess.PIPE}
+        subprocess.run([prefix, sys.executable, "web.py"], check=True, timeout=TIMEOUT, **options)
 
     @property
     def log(self):
@@ -149,18 +167,19 @@ both_apis = pytest.mark.parametrize("api", ["jmsish", "jmsish.aio"])
 @pytest.mark.slow
 @pytest.mark.parametrize(("framework", "api"), [("django", "jmsish"), ("fastapi", "jmsish.aio")])
 def test_tenant_of_a_request_reaches_the_last_worker_its_log_and_a_replay(shop, framework, api):
-    pytest.importorskip(framework)
-    shop.write(PLACE_ORDER, {"django": DJANGO, "fastapi": FASTAPI}[framework], ORDERS, api=api)
+    pytest.importorskip(f"opentelemetry.instrumentation.{framework}")
+    shop.write(ORDERS, api=api)
+    shop.run_web_application(PLACE_ORDER, {"django": DJANGO, "fastapi": FASTAPI}[framework], REQUESTS)
     with shop.run():
-        shop.wait_for_log("moved message", 3)
+        shop.wait_for_log("moved message", 5)
         (shop.directory / "fixed").touch()
-        assert main(["move", shop.url, "shipments.dead", "-n", "3"]) == 0
-        shop.wait_for_log("] shipping", 9)
-    tenants = ["acme", "None", "globex"]
+        assert main(["move", shop.url, "shipments.dead", "-n", "5"]) == 0
+        shop.wait_for_log("] shipping", 15)
+    tenants = ["acme", None, "two\nlines", "globex", None]
     for number, tenant in enumerate(tenants, 1):
-        assert shop.log.count(f"[{tenant}] shipping {number}") == 3
-        assert shop.log.count(f"[{tenant}] ship failed on") == 2
-        assert re.search(rf"\[{tenant}\] moved message .* KeyError: {number}", shop.log)
+        assert shop.log.count(f"[{tenant!r}] shipping {number}") == 3
+        assert shop.log.count(f"[{tenant!r}] ship failed on") == 2 * tenants.count(tenant)
+        assert re.search(re.escape(f"[{tenant!r}]") + f" moved message .* KeyError: {number}", shop.log)
 
 
 @both_apis
@@ -209,7 +228,7 @@ def test_other_event_types_are_acknowledged(shop, broker):
 @pytest.mark.skipif(WINDOWS, reason="ending watchfiles would leave its child running")
 def test_watchfiles_stops_the_worker_and_runs_the_new_code(shop, broker):
     pytest.importorskip("watchfiles")
-    (command,) = re.findall(r"\$ (watchfiles .*)", code_blocks(PAGE, "console")[0])
+    (command,) = re.findall(r"\$ (watchfiles .*)", code_blocks(PAGE, "console")[1])
     shop.write(PERIODIC)
     with shop.run(command), jmsish.JMSTemplate(broker.url) as jms:
         shop.wait_for_log("is listening")
