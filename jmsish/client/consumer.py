@@ -725,7 +725,7 @@ class ClientConsumer:
         try:
             while True:
                 may_be_stale = self.drain.may_end_early and not is_repeat
-                self._grant_once()
+                self._grant_for_poll()
                 yield from self.drain_once(deadline)
                 if self.link_replaced and not self.closing:
                     yield from connection.wait_online(deadline, self.reconnect_waiter)
@@ -750,6 +750,22 @@ class ClientConsumer:
                 self.check()
         finally:
             self.replenish()
+
+    def _grant_for_poll(self) -> None:
+        """Grant the credit that a poll drains, in the drain's own frame if the broker would otherwise use it twice."""
+        link, session = self.link, self.session
+        needs_one_frame = vendor_of(session.connection.profile).uses_drained_credit_twice
+        if not needs_one_frame or self.prefetch or self.destination.is_topic or link is None or link.credit:
+            self._grant_once()
+            return
+        self._has_demand = True
+        has_room = link.remote_attached and self.credit_window() > len(self.buffer)
+        self._has_demand = False
+        if has_room:
+            self._is_idle = self.link_replaced = False
+            self.drain.start(link, grants_credit=True)
+            if session.shared_sources:
+                session.note_prefetching(self)
 
     def _grant_once(self) -> None:
         """Grant the credit of a waiting receive, without renewing it when it is used."""

@@ -55,13 +55,16 @@ class LinkDrain:
             self.may_be_unread and link is not None and link.drain and link.credit > 0
         )
 
-    def start(self, link: Link | None) -> Future[None]:
-        """Request a drain. It completes immediately if nothing can be in flight."""
+    def start(self, link: Link | None, *, grants_credit: bool = False) -> Future[None]:
+        """Request a drain. It completes immediately if nothing can be in flight.
+
+        With `grants_credit`, a link without credit gets one with the request.
+        """
         future: Future[None] = StepFuture()
         self.link, self.future = link, future
         if link is None or not link.remote_attached:
             complete(future)
-        elif link.credit or _has_partial_delivery(link):
+        elif grants_credit or link.credit or _has_partial_delivery(link):
             self.request(link)
         elif self._discarded_size(link) is None:
             complete(future)

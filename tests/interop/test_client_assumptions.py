@@ -2,7 +2,8 @@
 
 import io
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -19,6 +20,7 @@ from tests.interop.support import (
     slow,
     wait_until,
 )
+from tests.support.relay import Relay
 
 real_brokers = on_brokers(*REAL_BROKERS)
 java_brokers = on_brokers(*JAVA_BROKERS)
@@ -452,6 +454,26 @@ def test_durable_subscription_goes_on_after_its_backlog_was_polled(server, mode,
         producer.send(BODIES[-1], delivery_mode=mode)
         wait_until(lambda: len(received) >= len(BODIES), "a new message")
     assert received == BODIES
+
+
+@on_brokers("classic-defaults", *slow("artemis", "broker-j"))
+def test_lost_connection_does_not_count_against_the_message_behind_a_polled_one(server):
+    """Classic could assign both to the consumer. That is a race inside the broker, so this tries several times."""
+    address, counts = urlsplit(server.url), []
+    with closing(Relay((address.hostname, address.port))) as relay:
+        for _ in range(20):
+            queue = server.create_queue()
+            fill(server.url, queue, ["polled", "behind"])
+            url = server.url.replace(f":{address.port}", f":{relay.port}")
+            with suppress(jmsish.ConnectionLostError), jmsish.connect(url) as connection:
+                consumer = connection.create_session(transacted=True).create_consumer(queue, prefetch=0)
+                wait_until(consumer.receive_no_wait, "a message")
+                relay.cut()
+            with jmsish.connect(server.url) as connection:
+                consumer = connection.create_session().create_consumer(queue)
+                messages = [consumer.receive(timeout=TIMEOUT) for _ in range(2)]
+            counts += [message.delivery_count for message in messages if message.body == "behind"]
+    assert counts == [1] * 20
 
 
 @on_brokers("rabbitmq:classic")

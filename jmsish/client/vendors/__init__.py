@@ -46,6 +46,11 @@ class Vendor:
     Classic queues the end marker of a drain behind the subscription's backlog. Reaching it later, on any link, costs
     one credit and writes no frame.
     """
+    uses_drained_credit_twice: bool = False
+    """A queue can assign one message to new credit, and another to a drain that closely follows it.
+
+    The second is never sent, but a crash counts a delivery for it.
+    """
     needs_data_body: bool = False
     """The broker's own clients cannot read an amqp-value section, so text is sent as a data section."""
     delay_remedy: str | None = "check that delayed delivery is enabled on the broker"
@@ -68,6 +73,7 @@ _VENDORS = {
         redelivery=activemq.choose_redelivery,
         forgets_detached_links=True,
         loses_subscription_credit=True,
+        uses_drained_credit_twice=True,
         delay_remedy='ActiveMQ Classic ignores delivery_delay unless its broker element has schedulerSupport="true"',
     ),
     "rabbitmq": Vendor(

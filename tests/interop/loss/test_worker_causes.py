@@ -270,11 +270,9 @@ def test_only_the_message_that_kills_the_process_is_dead_lettered(server, size, 
     arguments = [server.url, flow.source.name, flow.target.name, flow.dead.name]
     with restart_after_crashes(*arguments, max_deliveries=4, **options):
         outputs = drain_queue(server.url, flow.target, 6)
-    first, *neighbours = drain_queue(server.url, flow.dead, 1)
-    assert first == guilty
-    may_take_next = size > 100_000 and server.name == "classic"  # a limit that the manual names
-    assert neighbours == [] or (may_take_next and neighbours == ["2"])
-    outputs += neighbours + drain_queue(server.url, flow.target)
+    [letter] = take(server.url, flow.dead)
+    assert letter.body == guilty
+    outputs += drain_queue(server.url, flow.target)
     assert sorted(outputs if server.transactions else set(outputs)) == numbers(6)
 
 
