@@ -15,6 +15,7 @@ from typing import Any, cast
 from sqlalchemy import Connection, Engine, Result, event
 from sqlalchemy.exc import DBAPIError, InvalidRequestError, UnboundExecutionError
 from sqlalchemy.orm import ORMExecuteState, Session, SessionTransaction
+from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from jmsish.contrib.inbox import Attempt
 from jmsish.contrib.rows import split_rows
@@ -51,7 +52,8 @@ class HandlerSession:
         self._spoiled_by: BaseException | None = None  # the error of a call that could not be undone
         self._written_in: SessionTransaction | None = None
         self._earlier_errors = [sys.exc_info()[1]]
-        self._is_closing_after_error: bool | None = None
+        self._has_block_failed: bool | None = None
+        self._is_async = facade is not session
         self._bind = connection.engine  # the engine whose execution options the connection has
         self.is_active = True
         self._events = cast(Any, session.dispatch)
@@ -61,7 +63,7 @@ class HandlerSession:
         vars(connection)["commit"] = lambda: None
         vars(session)["_jmsish_control"] = self
         session.__class__ = _extend_session(cast(Any, type(session)))
-        if facade is not session:
+        if self._is_async:
             facade.__class__ = _extend_async_session(facade.__class__)
         event.listen(session, "do_orm_execute", self._keep_bind_of_flush)
         self._watch = StatementWatch(connection, attempt, self._record_write)
@@ -112,18 +114,22 @@ class HandlerSession:
         """Record that the exception that is being handled, if any, is not one of the handler's next call."""
         self._earlier_errors.append(sys.exc_info()[1])
 
-    def begin_close(self, has_failed: bool | None = None) -> None:
-        """Decide whether a close follows a failure: of its ``with`` block, or else of the code that calls it."""
-        if self._is_closing_after_error is None:  # the outermost call knows best
-            if has_failed is None:
-                error = sys.exc_info()[1]
-                has_failed = error is not None and not any(error is each for each in self._earlier_errors)
-            self._is_closing_after_error = has_failed
+    def record_exit(self, has_failed: bool) -> None:
+        """Record how the session's ``with`` block has ended, for the close that follows."""
+        self._has_block_failed = has_failed
+
+    def _is_handling_error(self) -> bool:
+        """Return whether the code that closes the session is handling an exception of this call of the handler."""
+        error = sys.exc_info()[1]
+        if error is None and self._is_async and in_greenlet():
+            error = await_only(_get_current_error())  # a greenlet does not see the exception of its coroutine
+        return error is not None and not any(error is each for each in self._earlier_errors)
 
     def keep_changes(self) -> None:
         """Commit the savepoint before a close that follows no failure, because the handler's sends will commit too."""
-        self.begin_close()
-        has_failed, self._is_closing_after_error = self._is_closing_after_error, None
+        has_failed, self._has_block_failed = self._has_block_failed, None
+        if has_failed is None:
+            has_failed = self._is_handling_error()
         transaction = self._session.get_transaction()
         if transaction is not None and self._session.is_active and not has_failed:
             self._session.commit()
@@ -212,6 +218,10 @@ class HandlerSession:
             finish()
 
 
+async def _get_current_error() -> BaseException | None:
+    return sys.exc_info()[1]
+
+
 @cache
 def _extend_session(base: Any) -> type[Any]:
     class Controlled(base):  # type: ignore[misc]
@@ -233,7 +243,7 @@ def _extend_session(base: Any) -> type[Any]:
             super().close()
 
         def __exit__(self, error_class: object, *arguments: object) -> Any:
-            self._jmsish_control.begin_close(error_class is not None)
+            self._jmsish_control.record_exit(error_class is not None)
             return super().__exit__(error_class, *arguments)
 
     return _name_after(base, Controlled)
@@ -242,14 +252,8 @@ def _extend_session(base: Any) -> type[Any]:
 @cache
 def _extend_async_session(base: Any) -> type[Any]:
     class Controlled(base):  # type: ignore[misc]
-        """The session inside it closes in a greenlet, which cannot see the handler's exception."""
-
-        async def close(self) -> None:
-            self.sync_session._jmsish_control.begin_close()
-            await super().close()
-
         async def __aexit__(self, error_class: object, *arguments: object) -> Any:
-            self.sync_session._jmsish_control.begin_close(error_class is not None)
+            self.sync_session._jmsish_control.record_exit(error_class is not None)
             return await super().__aexit__(error_class, *arguments)
 
     return _name_after(base, Controlled)
