@@ -1,3 +1,3 @@
 """The package version. It must match pyproject.toml."""
 
-VERSION = "0.3.0"
+VERSION = "0.4.0"
