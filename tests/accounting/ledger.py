@@ -50,6 +50,9 @@ class Ledger:
             cannot_replay = fate == "poison" and item.is_event and not can_replay_events
             if item.name in self.garbled or cannot_replay or (fate == "caught" and not catches):
                 fate = "permanent"
+            if item.is_event and item == todo[-1] and fate in ("permanent", "caught"):  # no event has led to a line
+                self.garbled.discard(item.name)
+                fate = "good"
             self.fates[item] = fate
             if fate not in ("permanent", "caught"):
                 todo += item.children
