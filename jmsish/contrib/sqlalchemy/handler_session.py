@@ -22,6 +22,7 @@ from jmsish.contrib.rows import split_rows
 from jmsish.contrib.sql import SQL
 from jmsish.contrib.sqlalchemy import tables
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
+from jmsish.contrib.sqlalchemy.pending_rows import discard_rows
 from jmsish.contrib.sqlalchemy.statement_watch import StatementWatch
 from jmsish.contrib.sqlalchemy.storage import outbox_name
 
@@ -74,6 +75,8 @@ class HandlerSession:
         self._events.after_commit = self._listeners
         del vars(self._connection)["commit"]
         self._watch.stop()
+        if self._attempt.context._outcome is None:  # the close would insert them, perhaps on another connection
+            discard_rows(self._session)
 
     # Binds
 

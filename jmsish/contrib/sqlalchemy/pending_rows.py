@@ -68,6 +68,13 @@ def add_row(session: Session, row: PendingRow, bind: object) -> None:
         wake_on_commit(bind, row.outbox)  # during the commit, it would be too late to add a listener
 
 
+def discard_rows(session: Session) -> None:
+    """Keep a session's pending rows from being inserted, because their transaction is about to be rolled back."""
+    for row in session.new:
+        if isinstance(row, PendingRow):
+            row.is_pending = False
+
+
 def _after_insert(_mapper: object, connection: Connection, row: PendingRow) -> None:
     row.is_pending = False
     wake_on_commit(connection, row.outbox)

@@ -306,6 +306,23 @@ class AsyncSessionScenarios:
         project.run(main())
         assert (len(project.effects), project.waiting) == (count, count)
 
+    def test_send_of_a_failed_attempt_is_not_inserted(self, project, broker, caplog):
+        engine, inserts = project.app_engine, []
+
+        @event.listens_for(engine.sync_engine, "before_cursor_execute")
+        def record(connection, cursor, statement, *_):
+            if statement.startswith("INSERT INTO jmsish_outbox"):
+                inserts.append(statement)
+
+        def work(context):
+            outbox.send(context.state["async_db"], "invoices", "a")
+            assert context.attempt == 2
+
+        # After the attempt, this session has a connection of its own, which would wait for the inbox's locks.
+        outbox = Outbox(engine, sessionmaker=project.sessionmaker(engine.execution_options(logging_token="handlers")))
+        assert handle(project, broker, outbox.inbox, work).failures == 1
+        assert (len(inserts), project.waiting, "cannot store" in caplog.text) == (1, 1, False)
+
     def test_close_of_an_async_session_during_the_handlers_own_error_rolls_back(self, project, broker):
         async def work(message, context):
             db = context.state["db"]
