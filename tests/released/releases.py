@@ -79,6 +79,8 @@ _ALL = (
         (*_MANUAL, *_API, *_APPLICATIONS, "tests/integration/store"),
         replacements={
             "jmsish.engine.native": "jmsish.engine",
+            # Python 3.11.2 pickles enum members with getattr, under that release too.
+            'assert modules == {f"jmsish.': 'assert modules - {"builtins"} == {f"jmsish.',
             # The health endpoint may gain fields. Failing on those would hide whether it still answers.
             "response.status, list(json.load(response))": "response.status, list(json.load(response))[: len(fields)]",
         },
