@@ -135,9 +135,10 @@ KEY = scram_key("SCRAM-SHA-256", "secret")
             '[users.alice]\npassword = "x"\n[vhosts."$default".groups.a]\nusers = ["alcie"]',
             "[vhosts.$default.groups.a] lists the unknown user 'alcie'; did you mean 'alice'?",
         ),
-        (
+        pytest.param(
             f'[authentication]\nmechanisms = ["SCRAM-SHA-512"]\n[users.alice]\nscram_sha_256 = "{KEY}"',
             "[authentication] mechanisms lists none",
+            id="no-usable-mechanism",  # the key's salt is random, and xdist needs the same ID in each process
         ),
     ],
 )
