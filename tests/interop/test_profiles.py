@@ -9,7 +9,7 @@ from jmsish import conformance
 from jmsish.profiles import PROFILES
 from tests.interop import fetch
 from tests.interop.lab.rows import REDELIVERY, SUBSCRIPTIONS, run_scenarios
-from tests.interop.support import JAVA_BROKERS, TIMEOUT, on_brokers, slow
+from tests.interop.support import JAVA_BROKERS, TIMEOUT, on_brokers
 from tests.support import emulation_cases as cases
 
 COMPARED = [
@@ -44,7 +44,8 @@ def test_profile_and_capabilities(server, emulation):
         assert set(emulated.metadata.missing) == set(real.metadata.missing)
 
 
-@on_brokers("artemis", "classic", "rabbitmq:quorum", *slow("broker-j"))
+@pytest.mark.slow
+@on_brokers(*JAVA_BROKERS, "rabbitmq:quorum")
 def test_emulation_has_the_same_scorecard(server, emulation):
     queue = emulation.declare_queue("shared").name if server.name == "rabbitmq" else None
     waiting = TIMING_OUT.get(server.name, [])
