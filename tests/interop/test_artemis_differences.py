@@ -1,7 +1,9 @@
 """The differences of Artemis that the manual lists, and the remedies that it gives."""
 
 import subprocess
+import time
 import uuid
+from contextlib import ExitStack
 
 import pytest
 
@@ -111,3 +113,34 @@ def test_grouping_handler_keeps_a_group_on_one_node(cluster):
             producer.send(step, properties={"JMSXGroupID": "A"})
         wait_until(lambda: {*steps} <= {*received[0], *received[1]}, "the group")
     assert sorted([body for body in bodies if body != "ungrouped"] for bodies in received) == [[], steps]
+
+
+@pytest.mark.slow
+@on_brokers("artemis")
+@pytest.mark.parametrize("concurrency", [1, 4])
+def test_rolling_deployment_keeps_each_group_in_order(server, connection, queue, concurrency):
+    groups, stops, batch = 8, 25, 80
+    handled = []
+
+    def handle(message):
+        time.sleep(0.003)  # so that each worker stops with prefetched messages
+        handled.append(int(message.body))
+
+    session = connection.create_session(transacted=True)
+    send = session.create_producer(queue).send
+    with ExitStack() as old:
+        for turn in range(stops + 1):
+            worker = jmsish.Worker(server.url)
+            worker.listener(queue, concurrency=concurrency)(handle)
+            with ExitStack() as new:
+                new.enter_context(worker)
+                for number in range(turn * batch, (turn + 1) * batch):
+                    send(str(number), properties={"JMSXGroupID": f"group {number % groups}"})
+                session.commit()
+                old.close()
+                old.push(new.pop_all())
+            wait_until(lambda turn=turn: len(handled) >= turn * batch, "the earlier messages")
+        total = (stops + 1) * batch
+        wait_until(lambda: len(handled) >= total, "every message")
+    for group in range(groups):
+        assert [number for number in handled if number % groups == group] == list(range(group, total, groups))
