@@ -8,7 +8,7 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable
-from time import perf_counter
+from time import monotonic, perf_counter
 from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
@@ -133,6 +133,7 @@ class Mailbox(Generic[T]):
     """An unbounded queue with one reader. ``put`` never blocks, so finalizers may call it.
 
     ``queue.SimpleQueue`` offers the same, but eventlet does not patch it and its ``get`` would block all green threads.
+    Before Python 3.13, its ``get`` also waits for ever if the timeout expires just as the call begins.
     """
 
     def __init__(self) -> None:
@@ -148,6 +149,13 @@ class Mailbox(Generic[T]):
         while not self._items:
             self._signal.acquire()
         return self._items.popleft()
+
+    def wait(self, seconds: float) -> bool:
+        """Wait for an item without taking it, and return whether there is one."""
+        deadline = monotonic() + seconds
+        while not self._items and (remaining := deadline - monotonic()) > 0:
+            self._signal.acquire(timeout=min(remaining, threading.TIMEOUT_MAX))
+        return bool(self._items)
 
     def empty(self) -> bool:
         return not self._items

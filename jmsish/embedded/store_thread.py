@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from queue import Empty, SimpleQueue
+from queue import SimpleQueue
 from time import monotonic
 from typing import Final, TypeVar
 
@@ -16,6 +16,7 @@ from jmsish.broker.persistence.journal import Batch
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.store_records import Changes, StoredState, StoreError
 from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.drivers.threads import Mailbox
 from jmsish.drivers.waiting import await_result, join_thread
 from jmsish.errors import IllegalStateError, InvalidSelectorError
 from jmsish.stores.errors import StoreLost, damaged
@@ -64,7 +65,7 @@ class StoreDriver(BrokerDriver):
         self._statistics = broker.store_statistics
         self._journal = broker.journal
         self._store = store
-        self._wakeups: SimpleQueue[None] = SimpleQueue()  # cheaper per send than an Event
+        self._wakeups: Mailbox[None] = Mailbox()  # cheaper per send than an Event
         self._closing = threading.Event()
         self._may_write: SimpleQueue[bool] = SimpleQueue()
         """The first item decides whether the store's thread begins to write, or leaves the store as it is."""
@@ -217,8 +218,8 @@ class StoreDriver(BrokerDriver):
             if batch is None:
                 if closing:
                     return
-                with suppress(Empty):
-                    self._wakeups.get(timeout=CHECK_SECONDS)
+                if self._wakeups.wait(CHECK_SECONDS):
+                    self._wakeups.get()
                 continue
             start = monotonic()
             progressed = self._execute(batch)

@@ -16,7 +16,6 @@ it fails there too.
 
 from __future__ import annotations
 
-import queue
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -31,6 +30,7 @@ from jmsish.contrib.relay.sender import SLICE_SECONDS, RowSender, RowSource
 from jmsish.contrib.relay.time_slice import DestinationState, Group, TimeSlice
 from jmsish.contrib.rows import send_row
 from jmsish.contrib.storage import Row, Selection
+from jmsish.drivers.threads import Mailbox
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.sync.producer import MessageProducer
 from jmsish.sync.session import Session
@@ -62,7 +62,7 @@ class GroupSender(RowSender):
         super().__init__(settings, max_pause, source)
         self._session: Session | None = None
         self._states: dict[str, DestinationState] = {}  # the least recently used first
-        self._outcomes: queue.SimpleQueue[tuple[_Send, JMSError | None]] = queue.SimpleQueue()
+        self._outcomes: Mailbox[tuple[_Send, JMSError | None]] = Mailbox()
         self._only_row: Row | None = None  # set while it is the only send on the connection
         self._slice: TimeSlice | None = None
         self._next_retry_at = 0.0
@@ -208,10 +208,9 @@ class GroupSender(RowSender):
         send.state.unconfirmed += 1
 
     def _receive_outcome(self, seconds: float) -> bool:
-        try:
-            send, error = self._outcomes.get(timeout=max(seconds, 0))
-        except queue.Empty:
+        if not self._outcomes.wait(seconds):
             return False
+        send, error = self._outcomes.get()
         row, state, _, own_session = send
         state.unconfirmed -= 1
         state.progressed_at = time.monotonic()

@@ -38,6 +38,20 @@ def test_unknown_order_is_refused(project):
         project.relay("vm://unused", order="none")
 
 
+@pytest.mark.parametrize("seconds", [0, 1e-6, 2e-6])
+def test_wait_for_an_outcome_ends_if_its_time_is_up_at_once(seconds):
+    """Before Python 3.13, `SimpleQueue.get` then waits for ever, and the relay would stall while it holds the lease."""
+    results = []
+
+    def wait_often():
+        senders = (group_sender.GroupSender(settings=None, max_pause=None, source=None) for _ in range(5000))
+        results.extend(each._receive_outcome(seconds) for each in senders)
+
+    threading.Thread(target=wait_often, daemon=True).start()
+    wait_for(lambda: len(results) == 5000)
+    assert not any(results)
+
+
 def test_one_row_of_each_group_is_unconfirmed_at_a_time(project):
     store(project, "orders", "a1", "a2", "b1", "1", "b2", "2", "a3")
     store(project, "audit", "a4")
