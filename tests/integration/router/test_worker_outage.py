@@ -48,6 +48,9 @@ def test_a_transacted_consumer_outlives_the_outage(broker, network):
         consumer = session.create_consumer("work.in")
         network.kill("INT.A")
         wait_until(lambda: session._core.controller.is_unreachable, "the loss")
+        # The edge has forgotten the link route, which it had learned from the other router.
+        with pytest.raises(jmsish.JMSError, match="transactions are unavailable at the moment"):
+            connection.create_session(transacted=True)
         network.revive("INT.A")
         network.wait()
         with jmsish.JMSTemplate(broker.url) as jms:
