@@ -1,7 +1,6 @@
 """Who is blamed for a delivery count, and what a listener remembers, on the bundled broker."""
 
 import threading
-from collections import Counter
 from contextlib import contextmanager
 
 import pytest
@@ -120,13 +119,13 @@ def test_message_near_a_quorum_queues_limit_is_dead_lettered_with_that_reason(qu
 
 @pytest.mark.slow
 def test_cuts_wear_out_few_messages_of_a_hot_group(quorum, app):
-    worker, is_up, counts = app.Worker(quorum.relay_url), threading.Event(), Counter()
+    worker, is_up, counts = app.Worker(quorum.relay_url), threading.Event(), {}
 
     @quorum.listen(worker, concurrency=100)
     def handle(message):
         if not is_up.is_set():
             raise jmsish.DependencyDown
-        counts[message.delivery_count] += 1
+        counts[message.body] = message.delivery_count  # the first may succeed once before the last cut is noticed
 
     quorum.send(*map(str, range(400)), group="hot")
     with worker:
@@ -135,8 +134,8 @@ def test_cuts_wear_out_few_messages_of_a_hot_group(quorum, app):
         is_up.set()
         wait_for(lambda: worker.health.processed + worker.health.dead_lettered >= 400)
     assert worker.health.dead_lettered == 0
-    assert sum(number for count, number in counts.items() if count > 8) == 1
-    assert sum(number for count, number in counts.items() if count > 4) <= 32
+    assert sum(count > 8 for count in counts.values()) == 1
+    assert sum(count > 4 for count in counts.values()) <= 32
 
 
 def test_attempts_of_a_message_without_an_id_survive_a_reconnect(site, app):

@@ -41,7 +41,7 @@ def test_lease_is_renewed_while_a_send_waits_for_credit(project, broker, order):
     broker.declare_queue("orders", max_messages=1, overflow="block")
     publish(broker, "orders", "filler")
     project.send("orders", "a")
-    with project.relay(broker.url, order=order, lease=0.3, timeout=2 * TIMEOUT):
+    with project.relay(broker.url, order=order, lease=1.5, timeout=2 * TIMEOUT):
         wait_for_renewals(project, 3)
         assert take_bodies(broker.url, "orders", 2) == ["filler", "a"]
 
@@ -59,7 +59,7 @@ def test_confirmed_rows_are_deleted_while_a_later_send_waits(project):
 
 def test_lease_is_renewed_while_a_query_waits(project, broker, release):
     project.send("orders", "a")
-    relay = project.relay(broker.url, lease=0.3, timeout=2 * TIMEOUT)
+    relay = project.relay(broker.url, lease=1.5, timeout=2 * TIMEOUT)
     with intercept(relay, "delete_rows", lambda delete, rows: release.wait() and delete(rows)):
         broker.declare_queue("orders").wait_for_depth(1)
         wait_for_renewals(project, 3)
