@@ -259,6 +259,9 @@ class System:
             ledger.check_outputs(may_repeat=not self._is_transacted and features.faults is not None)
         is_serial = features.concurrency == 1 or features.source in ("topic", "durable")
         survives_faults = not features.faults or (is_serial and not has_cuts and self._server is None)
+        # Each unit has its own transacted consumer, and by default Broker-J spreads a group over all of them.
+        if not is_serial and self._server is not None and self._server.name == "broker-j":
+            return
         if (features.retry == "hold" or features.source == "topic") and survives_faults:
             if is_serial and (features.publisher == "template" or features.relay_order == "all"):
                 ledger.check_order(1)

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+import time
 
 import pytest
 
@@ -10,7 +11,7 @@ from jmsish import conformance
 from jmsish.cli.main import main
 from tests.interop import fetch
 from tests.interop.brokers import Artemis
-from tests.interop.support import PEERS, TIMEOUT, drain_queue, fill, on_brokers
+from tests.interop.support import PEERS, TIMEOUT, drain_queue, fill, on_brokers, wait_until
 
 
 @pytest.fixture
@@ -62,6 +63,27 @@ def test_doctor_names_the_settings_of_broker_j(server, doctor):
     assert "holdOnPublishEnabled" in doctor(server.url, "--queue", server.create_queue().name)["delay"]["advice"]
     server.declare_queue("holding", holdOnPublishEnabled=True)
     assert set(doctor(server.url, "--queue", "holding", "--timeout", "60")) == set()
+
+
+@pytest.mark.slow
+@on_brokers("broker-j-defaults")
+def test_message_group_type_of_broker_j_keeps_a_group_in_order(server, connection):
+    server.declare_queue("grouped", messageGroupType="STANDARD")
+    worker, handled, steps = jmsish.Worker(server.url), [], [str(number) for number in range(300)]
+
+    @worker.listener("grouped", concurrency=4)
+    def handle(body: str):
+        time.sleep(0.002)  # without the setting, the other units would take the next messages meanwhile
+        handled.append(body)
+
+    with worker:
+        session = connection.create_session(transacted=True)
+        producer = session.create_producer("grouped")
+        for step in steps:
+            producer.send(step, properties={"JMSXGroupID": "A"})
+        session.commit()
+        wait_until(lambda: len(handled) >= len(steps), "the group")
+    assert handled == steps
 
 
 class ArtemisWithFullDisk(Artemis):
