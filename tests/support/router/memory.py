@@ -96,8 +96,10 @@ class CountingReceiver(Thread):
                 self.condition.notify_all()
 
     def wait_for(self, size: int) -> None:
+        """Wait for as long as bytes keep arriving."""
         with self.condition:
-            assert self.condition.wait_for(lambda: self.size >= size, TIMEOUT)
+            while self.size < size:
+                assert self.condition.wait(TIMEOUT), f"stalled after {self.size} of {size} bytes"
 
 
 def main(transport: str, limit: int, size: int) -> None:
