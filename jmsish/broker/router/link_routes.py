@@ -81,7 +81,6 @@ class LinkRoutes:
         self._relays: dict[EngineSession, dict[str, RelaySession]] = {}
         self._coordinators: dict[EngineSession, str] = {}
         """The broker id of each session's transaction coordinator."""
-        self._has_known_route = False  # a learned route is forgotten while the router that has it is unreachable
         configured = {connector.name for connector in node.config.connectors}
         for route in node.config.link_routes:
             node.routing_table.add_local(f"{PREFIX}{route.prefix}{SEPARATOR}{self._broker_id(route.connector)}")
@@ -121,7 +120,6 @@ class LinkRoutes:
         ``key`` is the prefix's routing table key. New links to those addresses are relayed to the broker, so an
         existing link would otherwise wait forever for a sender or receiver.
         """
-        self._has_known_route = True
         prefix = key[1:].rpartition(SEPARATOR)[0]
         for name in [name for name in self._node.address_names() if name.startswith(prefix)]:
             address = self._node.find_address(name)
@@ -165,7 +163,8 @@ class LinkRoutes:
                 broker_id = (
                     self.default_broker(connection, link, strict=True) if address is None else self.broker_for(address)
                 )
-            if broker_id is None and address is None and self._has_known_route:
+            if broker_id is None and address is None and link.session in self._coordinators:
+                # A learned route is forgotten while its router is unreachable. A session that used it must keep trying.
                 raise Rejection(NOT_FOUND, f"no link route can be reached from {self._node.router_id!r}")
             if broker_id is None:
                 return None
