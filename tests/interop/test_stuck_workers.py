@@ -38,6 +38,7 @@ def test_only_the_hanging_messages_are_dead_lettered(server, tmp_path, concurren
         consumer = connection.create_session().create_consumer(dead)
         assert sorted(consumer.receive(DEAD_LETTER_TIMEOUT).body for _ in HANGING) == HANGING
         assert sorted(drain_queue(server.url, target, len(GOOD))) == GOOD
+        command.wait_until_ready()  # the other process can dead-letter before the killed one has been replaced
         assert command.stop() == 0
         assert drain(consumer) == []
     assert drain_queue(server.url, source) == []
