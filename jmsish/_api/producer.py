@@ -31,6 +31,7 @@ from jmsish._freeze_context import check_send
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion
+from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq import choose_basic_type
 from jmsish.codec.message import MessageTemplate, encode_for_send
 from jmsish.destination import Destination
@@ -308,8 +309,9 @@ class BaseProducer(ProducerSettings):
             timestamp, message_id = message_id.timestamp, str(message_id) or None
         else:
             message_id = to_message_id(message_id)
+        outgoing = vendor_of(connection.profile).prepare_delayed(message) if delay else message
         payload = encode_for_send(
-            message,
+            outgoing,
             message_id=message_id,
             timestamp=timestamp,
             now=now,
@@ -325,6 +327,8 @@ class BaseProducer(ProducerSettings):
             delay_annotation=connection.profile.delay_annotation,
             basic_type=choose_basic_type(connection.profile, message._type) if message._type else None,
         )
+        if outgoing is not message:
+            copy_send_headers(message, outgoing)
         if message is not body and body.__class__ is not str and is_message(body):
             copy_send_headers(body, message)
         return message, payload, mode

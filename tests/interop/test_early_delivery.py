@@ -1,4 +1,8 @@
-"""The warning for a broker that ignores `delivery_delay`."""
+"""The cases in which a broker would ignore `delivery_delay`."""
+
+from contextlib import closing
+
+import pytest
 
 from tests.interop.support import TIMEOUT, on_brokers
 
@@ -12,3 +16,45 @@ def test_default_classic_ignores_a_delay_and_the_client_warns_once(server, conne
         assert consumer.receive(timeout=TIMEOUT).body == body
     connection.close()
     assert sum("schedulerSupport" in text for text in caplog.messages) == 1
+
+
+def assert_held_back(producer, consumer):
+    """Check that a message with a short delay overtakes whatever has been sent."""
+    producer.send("marker", delivery_delay=0.5)
+    assert consumer.receive(timeout=TIMEOUT).body == "marker"
+
+
+@on_brokers("classic", "artemis")
+def test_a_delayed_message_can_be_forwarded_with_another_delay(server, connection, queue):
+    session = connection.create_session()
+    producer, consumer = session.create_producer(queue), session.create_consumer(queue)
+    producer.send("order", delivery_delay=0.5)
+    message = consumer.receive(timeout=TIMEOUT)
+    properties = dict(message.properties)
+
+    producer.send(message, delivery_delay=3600, message_id="ID:forwarded")
+    producer.send("same properties", properties=properties, delivery_delay=3600)
+    assert_held_back(producer, consumer)
+    assert message.jms_message_id == "ID:forwarded"
+    assert dict(message.properties) == properties
+
+
+@on_brokers("classic", "artemis")
+def test_a_new_delay_replaces_another_clients_relative_delay(server, connection, queue):
+    proton = pytest.importorskip("proton")
+    from proton.utils import BlockingConnection
+
+    session = connection.create_session()
+    producer, consumer = session.create_producer(queue), session.create_consumer(queue)
+    with closing(BlockingConnection(server.url)) as other:
+        annotations = {proton.symbol("x-opt-delivery-delay"): 1}
+        other.create_sender(queue.name).send(proton.Message("order", durable=True, annotations=annotations))
+    producer.send(consumer.receive(timeout=TIMEOUT), delivery_delay=3600)
+    assert_held_back(producer, consumer)
+
+
+@on_brokers("classic")
+def test_an_applications_own_job_id_is_kept(server, connection, queue):
+    session = connection.create_session()
+    session.create_producer(queue).send("order", properties={"scheduledJobId": "job-7"}, delivery_delay=0.5)
+    assert session.create_consumer(queue).receive(timeout=TIMEOUT).properties["scheduledJobId"] == "job-7"

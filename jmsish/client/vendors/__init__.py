@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 from jmsish.client.redelivery import Requeue
 from jmsish.client.vendors import activemq, artemis, rabbitmq_redelivery, rabbitmq_streams, servicebus, servicebus_locks
+from jmsish.client.vendors.activemq_scheduler import remove_schedule
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
 from jmsish.engine.link import Link
+from jmsish.message import Message
 from jmsish.profiles import Profile
 
 if TYPE_CHECKING:
@@ -59,6 +61,8 @@ class Vendor:
     """The broker's own clients cannot read an amqp-value section, so text is sent as a data section."""
     delay_remedy: str | None = "check that delayed delivery is enabled on the broker"
     """What to do if a message arrives before its delivery time. None if the broker always honours a delay."""
+    prepare_delayed: Callable[[Message], Message] = lambda message: message
+    """Returns the message to send with a delay, or a copy without what would make the broker ignore the delay."""
     requeue_refusal: str | None = None
     """Why a message cannot be retried by sending a copy of it to its queue. None if it can."""
     max_transaction_messages: int | None = None
@@ -81,6 +85,7 @@ _VENDORS = {
         discards_unheard=True,
         uses_drained_credit_twice=True,
         delay_remedy='ActiveMQ Classic ignores delivery_delay unless its broker element has schedulerSupport="true"',
+        prepare_delayed=remove_schedule,
     ),
     "broker-j": Vendor(discards_unheard=True),
     "rabbitmq": Vendor(

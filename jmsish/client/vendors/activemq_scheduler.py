@@ -1,0 +1,23 @@
+"""Lets ActiveMQ Classic delay a message that it has delayed before.
+
+Classic's scheduler adds a job ID to each message that it releases, and lets any message with a job ID pass at once.
+"""
+
+from __future__ import annotations
+
+from jmsish.codec.message.forwarding import copy_for_forwarding
+from jmsish.message import Message
+
+JOB_ID = "scheduledJobId"
+# Without the job ID, these would apply again, and replace the new delay or repeat the message.
+_SCHEDULE = ("x-opt-delivery-delay", "x-opt-delivery-period", "x-opt-delivery-repeat", "x-opt-delivery-cron")
+
+
+def remove_schedule(message: Message) -> Message:
+    """Return a copy without the schedule that Classic has already applied, or the message itself if it has none."""
+    # Classic uses a message ID. Any other value is the application's own data.
+    if not str(message._properties.get(JOB_ID)).startswith("ID:"):
+        return message
+    clone = copy_for_forwarding(message, _SCHEDULE)
+    del clone.properties[JOB_ID]
+    return clone
