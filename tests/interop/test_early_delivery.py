@@ -24,7 +24,7 @@ def assert_held_back(producer, consumer):
     assert consumer.receive(timeout=TIMEOUT).body == "marker"
 
 
-@on_brokers("classic", "artemis")
+@on_brokers("classic", "classic-scheduler-defaults", "artemis")
 def test_a_delayed_message_can_be_forwarded_with_another_delay(server, connection, queue):
     session = connection.create_session()
     producer, consumer = session.create_producer(queue), session.create_consumer(queue)
@@ -39,7 +39,7 @@ def test_a_delayed_message_can_be_forwarded_with_another_delay(server, connectio
     assert dict(message.properties) == properties
 
 
-@on_brokers("classic", "artemis")
+@on_brokers("classic", "classic-scheduler-defaults", "artemis")
 def test_a_new_delay_replaces_another_clients_relative_delay(server, connection, queue):
     proton = pytest.importorskip("proton")
     from proton.utils import BlockingConnection
@@ -53,7 +53,7 @@ def test_a_new_delay_replaces_another_clients_relative_delay(server, connection,
     assert_held_back(producer, consumer)
 
 
-@on_brokers("classic")
+@on_brokers("classic", "classic-scheduler-defaults")
 def test_an_applications_own_job_id_is_kept(server, connection, queue):
     session = connection.create_session()
     session.create_producer(queue).send("order", properties={"scheduledJobId": "job-7"}, delivery_delay=0.5)

@@ -1,6 +1,7 @@
 """Lets ActiveMQ Classic delay a message that it has delayed before.
 
 Classic's scheduler adds a job ID to each message that it releases, and lets any message with a job ID pass at once.
+With the default transformer, a consumer gets the old schedule without that ID.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ _SCHEDULE = ("x-opt-delivery-delay", "x-opt-delivery-period", "x-opt-delivery-re
 def remove_schedule(message: Message) -> Message:
     """Return a copy without the schedule that Classic has already applied, or the message itself if it has none."""
     # Classic uses a message ID. Any other value is the application's own data.
-    if not str(message._properties.get(JOB_ID)).startswith("ID:"):
+    has_job_id = str(message._properties.get(JOB_ID)).startswith("ID:")
+    if not has_job_id and message.annotations.keys().isdisjoint(_SCHEDULE):
         return message
     clone = copy_for_forwarding(message, _SCHEDULE)
-    del clone.properties[JOB_ID]
+    if has_job_id:
+        del clone.properties[JOB_ID]
     return clone

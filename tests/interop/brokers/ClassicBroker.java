@@ -16,7 +16,7 @@ import org.apache.activemq.store.kahadb.KahaDBPersistenceAdapter;
 /**
  * Runs ActiveMQ Classic. Arguments: AMQP port, OpenWire port, data folder, and the capacity of the "full." queues in
  * messages. Without a capacity, the broker keeps its default settings, and so blocks the senders of a full
- * "blocked." queue.
+ * "blocked." queue. The system property "scheduler" enables the scheduler alone.
  */
 public class ClassicBroker {
     /** Allows everything except sending to "forbidden." queues and creating "missing." queues. */
@@ -45,6 +45,7 @@ public class ClassicBroker {
     public static void main(String[] arguments) throws Exception {
         BrokerService broker = new BrokerService();
         broker.setUseJmx(false);
+        broker.setSchedulerSupport(Boolean.getBoolean("scheduler"));
         broker.setDataDirectoryFile(new File(arguments[2]));
         String amqp = "amqp://127.0.0.1:" + arguments[0];
         broker.setDestinationPolicy(new PolicyMap());

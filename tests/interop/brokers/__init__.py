@@ -10,7 +10,7 @@ from tests.interop.brokers.artemis import Artemis, artemis_pair
 from tests.interop.brokers.base import CAPACITY, Server
 from tests.interop.brokers.broker_j import BrokerJ, DefaultBrokerJ
 from tests.interop.brokers.bundled import Bundled
-from tests.interop.brokers.classic import Classic, DefaultClassic
+from tests.interop.brokers.classic import Classic, DefaultClassic, SchedulingClassic
 from tests.interop.brokers.rabbitmq import RabbitMQ, RabbitMQ3, rabbitmq_cluster
 
 __all__ = [
@@ -20,5 +20,15 @@ __all__ = [
 
 SERVERS = {
     server.name: server
-    for server in (Artemis, BrokerJ, DefaultBrokerJ, Classic, DefaultClassic, RabbitMQ, RabbitMQ3, Bundled)
+    for server in (
+        Artemis,
+        BrokerJ,
+        DefaultBrokerJ,
+        Classic,
+        DefaultClassic,
+        SchedulingClassic,
+        RabbitMQ,
+        RabbitMQ3,
+        Bundled,
+    )
 }

@@ -18,6 +18,7 @@ class Classic(Server):
     dead_letter_queue = "ActiveMQ.DLQ"
     queue_prefix = "queue://"
     _arguments: tuple[str, ...] = (str(CAPACITY),)
+    _java_options: tuple[str, ...] = ()
 
     def configure(self) -> None:
         self.openwire_port = free_port()
@@ -26,7 +27,7 @@ class Classic(Server):
     def command(self) -> list[str]:
         class_path = fetch.classic(Path(__file__).with_name("ClassicBroker.java"))
         arguments = [str(self.port), str(self.openwire_port), str(self.folder / "data"), *self._arguments]
-        return [*fetch.JAVA, "-cp", class_path, "ClassicBroker", *arguments]
+        return [*fetch.JAVA, *self._java_options, "-cp", class_path, "ClassicBroker", *arguments]
 
 
 class DefaultClassic(Classic):
@@ -35,3 +36,11 @@ class DefaultClassic(Classic):
     name = "classic-defaults"
     title = f"ActiveMQ Classic {fetch.CLASSIC}, default settings"
     _arguments = ()
+
+
+class SchedulingClassic(DefaultClassic):
+    """ActiveMQ Classic with the scheduler, and otherwise with its default settings."""
+
+    name = "classic-scheduler-defaults"
+    title = f"ActiveMQ Classic {fetch.CLASSIC}, default settings with the scheduler"
+    _java_options = ("-Dscheduler=true",)
