@@ -36,6 +36,8 @@ from jmsish.message import Message
 _log = logging.getLogger("jmsish.app")
 
 _ASSUMED_AGE_MILLISECONDS = 3_600_000  # of a message without a timestamp
+# A broker delivers to a lost consumer until it notices the loss too. Without heartbeats, that can take many minutes.
+_HALF_OPEN_MILLISECONDS = 1_200_000
 
 
 class Job(Progress):
@@ -93,7 +95,10 @@ class Job(Progress):
             if clean:
                 self.deliveries = counted + 1
         sent_at = message.jms_timestamp
-        own_losses = self._state.count_losses(sent_at or connection.wall_milliseconds() - _ASSUMED_AGE_MILLISECONDS)
+        if sent_at:
+            own_losses = self._state.count_losses(sent_at - _HALF_OPEN_MILLISECONDS)
+        else:
+            own_losses = self._state.count_losses(connection.wall_milliseconds() - _ASSUMED_AGE_MILLISECONDS)
         self.crashes = max(self.deliveries - 1 - own_losses, 0)
         self.attempts = 0 if counts_clean_stops else self.crashes
         # If the message does kill processes, their replacements will be younger than it, and have no such doubt.
