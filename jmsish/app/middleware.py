@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import copy_context
 from functools import partial
@@ -12,6 +11,7 @@ from typing import Any
 
 from jmsish.app.context import COMPLETED, ListenerContext
 from jmsish.app.handlers import Handler
+from jmsish.app.stacks import read_stack
 
 Middleware = Callable[[ListenerContext, Callable[[], Any]], Any]
 
@@ -143,10 +143,11 @@ def check_middleware(middleware: Middleware) -> Middleware:
 
 def thread_traceback(thread_id: int | None) -> TracebackType | None:
     """Return the present stack of a thread that is running a pipeline, as a traceback that can be logged."""
-    frame, traceback = sys._current_frames().get(thread_id or 0), None
-    while frame is not None and frame.f_code.co_filename != __file__:  # the frames outside the handler are ours
+    traceback = None
+    for frame in read_stack(thread_id):
+        if frame.f_code.co_filename == __file__:  # the frames outside the handler are ours
+            break
         traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno or 0)
-        frame = frame.f_back
     return traceback
 
 

@@ -9,11 +9,12 @@ import sysconfig
 import tempfile
 import threading
 import time
-import traceback
 import uuid
 from pathlib import Path
 
 import pytest
+
+from jmsish.app.stacks import read_stack
 
 WINDOWS = sys.platform == "win32"
 FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))
@@ -74,9 +75,9 @@ def interrupt_when_blocked(*functions, interrupt=_thread.interrupt_main):
     """
 
     def find_position():
-        frame = sys._current_frames()[threading.main_thread().ident]
-        is_inside = any(each.f_code.co_name in functions for each, _ in traceback.walk_stack(frame))
-        return (frame, frame.f_lasti) if is_inside else None
+        frames = read_stack(threading.main_thread().ident)
+        is_inside = any(each.f_code.co_name in functions for each in frames)
+        return (frames[0], frames[0].f_lasti) if is_inside else None
 
     def watch():
         position = None

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 import jmsish
+from jmsish.app.stacks import read_stack
 from jmsish.monitoring import MonitoringServer, http, metrics
 from tests.support.app import wait_for
 from tests.support.docs.pages import ROOT
@@ -68,7 +69,7 @@ def test_overlapping_scrapes_share_one_snapshot_and_do_not_delay_probes(server, 
     monkeypatch.setattr(metrics, "render", lambda *targets: (calls.append(1), release.wait(60), b"slow")[2])
 
     def waiting():
-        names = [(frame.f_back or frame).f_code.co_name for frame in sys._current_frames().values()]
+        names = [frame.f_code.co_name for thread in threading.enumerate() for frame in read_stack(thread.ident)[1:2]]
         return names.count("result")
 
     with ThreadPoolExecutor(3) as pool:
