@@ -9,7 +9,7 @@ import threading
 from types import FrameType
 
 _lock = threading.Lock()  # so that one reader does not enable the collector during another's read
-if sys.platform != "win32":
+if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release)
 
 
