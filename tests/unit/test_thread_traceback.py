@@ -1,7 +1,6 @@
 """Reading the stack of a handler that is running must not crash the interpreter."""
 
-import subprocess
-import sys
+from tests.support.programs import run_program
 
 PROGRAM = """
 import gc, threading, time
@@ -42,5 +41,4 @@ assert not gc.isenabled()
 
 
 def test_finalizers_cannot_invalidate_the_stack():
-    result = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, timeout=120)
-    assert result.returncode == 0, result.stderr
+    run_program(PROGRAM)
