@@ -4,10 +4,12 @@ A subclass provides the fixtures `site` and `app`.
 """
 
 import json
+import socket
 import subprocess
 import sys
 import threading
-from contextlib import ExitStack, closing
+import time
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -15,7 +17,7 @@ import pytest
 
 import jmsish
 from tests.support.app import TIMEOUT, take, take_bodies, wait_for
-from tests.support.relay import Relay
+from tests.support.relay import UP, Relay
 
 
 class Site(ExitStack):
@@ -44,6 +46,47 @@ class Site(ExitStack):
             wait_for(lambda cuts=cuts: worker.health.paused > cuts or worker.health.dead_lettered)
             self.relay.cut()
 
+    def send_to_half_open_connection(self, worker, **options):
+        """Send two messages, and a third after a loss that only the worker has noticed.
+
+        Returns the delivery count and the attempt of each call.
+        """
+        calls, near_ends, relayed = [], [], bytearray()
+        is_reconnecting, is_repaired = threading.Event(), threading.Event()
+
+        def keep_brokers_end_open(source, sink, direction):
+            if direction == UP:
+                near_ends.append(source)
+                if len(near_ends) > 1:
+                    is_reconnecting.set()
+                    is_repaired.wait(TIMEOUT)
+            with suppress(OSError):
+                while data := source.recv(65536):
+                    relayed.extend(data)
+                    with suppress(OSError):
+                        sink.sendall(data)
+            is_repaired.wait(TIMEOUT)
+            sink.shutdown(socket.SHUT_WR)
+
+        self.relay.relay = keep_brokers_end_open
+
+        @self.listen(worker, prefetch=10, **options)
+        def handle(message, context):
+            calls.append((message.delivery_count, context.attempt))
+
+        self.send("first", "second")  # after these, the broker has credit for more
+        with worker:
+            wait_for(lambda: worker.health.processed == 2)
+            near_ends[0].shutdown(socket.SHUT_RDWR)
+            assert is_reconnecting.wait(TIMEOUT)
+            noticed_at = time.time()
+            wait_for(lambda: time.time() > noticed_at + 0.002)  # timestamps are whole milliseconds
+            self.send("sent after the loss")
+            wait_for(lambda: b"sent after the loss" in relayed)
+            is_repaired.set()
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 3)
+        return calls
+
 
 class BlameScenarios:
     cuts = 9  # one more than the default max_deliveries
@@ -68,6 +111,10 @@ class BlameScenarios:
             is_up.set()
             wait_for(lambda: worker.health.processed + worker.health.dead_lettered >= 3)
         assert (worker.health.dead_lettered, attempts) == (0, {1})
+
+    def test_delivery_to_a_half_open_connection_costs_no_attempt(self, site, app):
+        calls = site.send_to_half_open_connection(app.Worker(site.relay_url))
+        assert [attempt for _, attempt in calls] == [1, 1, 1]  # the counts vary, because Artemis misses some
 
     def test_group_waits_for_its_call_from_before_a_reconnect(self, site, app):
         worker, events, may_end = app.Worker(site.relay_url), [], threading.Event()

@@ -1,9 +1,7 @@
 """Who is blamed for a delivery count, and what a listener remembers, on the bundled broker."""
 
-import socket
 import threading
-import time
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 import pytest
 
@@ -71,40 +69,7 @@ def pause(message):
 
 @pytest.mark.parametrize("options", [{}, {"max_deliveries": 1}])
 def test_delivery_to_a_half_open_connection_is_no_crash(site, app, options):
-    """The worker has noticed the loss before the message is sent, but the broker has not."""
-    worker, attempts, near_ends = app.Worker(site.relay_url), [], []
-    is_reconnecting, is_repaired = threading.Event(), threading.Event()
-
-    def keep_brokers_end_open(source, sink, direction):
-        if direction == UP:
-            near_ends.append(source)
-            if len(near_ends) > 1:
-                is_reconnecting.set()
-                is_repaired.wait(TIMEOUT)
-        with suppress(OSError):
-            while data := source.recv(65536):
-                sink.sendall(data)
-        is_repaired.wait(TIMEOUT)
-        sink.shutdown(socket.SHUT_WR)
-
-    site.relay.relay = keep_brokers_end_open
-
-    @site.listen(worker, prefetch=10, **options)
-    def handle(message, context):
-        attempts.append((message.delivery_count, context.attempt))
-
-    site.send("first", "second")  # after these, the broker has credit for more
-    with worker:
-        wait_for(lambda: worker.health.processed == 2)
-        near_ends[0].shutdown(socket.SHUT_RDWR)
-        assert is_reconnecting.wait(TIMEOUT)
-        noticed_at = time.time()
-        wait_for(lambda: time.time() > noticed_at + 0.002)  # timestamps are whole milliseconds
-        site.send("order")
-        wait_for(lambda: site.broker.queue("in").acquired == 1)
-        is_repaired.set()
-        wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 3)
-    assert attempts == [(1, 1), (1, 1), (2, 1)]
+    assert site.send_to_half_open_connection(app.Worker(site.relay_url), **options) == [(1, 1), (1, 1), (2, 1)]
 
 
 def test_lost_connections_excuse_no_message_that_was_sent_much_later(site, monkeypatch):
