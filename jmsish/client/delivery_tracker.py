@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 from jmsish.client.drain import allows_early_settlement
 from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.client.streams import StreamedBody, StreamedMessage
+from jmsish.client.vendors import vendor_of
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import (
@@ -117,7 +118,8 @@ class DeliveryTracker:
             header = received.prefix.header
             # Without an absolute expiry time, the time to live counts from arrival (Part 3, 3.2.1).
             now = connection.wall_milliseconds() if expiry or header.ttl else 0
-            if expiry and expiry <= now:
+            has_expired = expiry and expiry <= now
+            if has_expired and not vendor_of(connection.profile).holds_expired(consumer.destination):
                 self._discard(consumer, delivery, MODIFIED_FAILED_UNDELIVERABLE)
                 return False
             limit = connection.options.max_redeliveries
@@ -129,6 +131,8 @@ class DeliveryTracker:
             if redelivery.inspects_messages and (payload := redelivery.on_message(delivery, received)):
                 received, _ = self._decode(delivery, payload)
             delivery.context = decode_message(received, consumer.destination, connection.prefixes, now)
+            if has_expired:
+                delivery.context.jms_expiration = 0  # Otherwise a moved or retried copy would expire at once.
         except (DecodeError, MessageFormatError) as error:
             if consumer.include_unreadable and delivery.stream is None:
                 delivery.context = BytesMessage(bytes(delivery.payload))

@@ -112,3 +112,20 @@ def test_check_removes_only_its_own_dead_letters(server, names):
     assert conformance.check(server.url, only=["outcome-rejected", "expiry-001"], timeout=TIMEOUT).passed == 2
     for queue in map(jmsish.Queue, names):
         assert drain_queue(server.url, queue, 1) == ["someone else's"]
+
+
+@pytest.mark.parametrize(
+    ("server", "name"),
+    [("artemis", "ExpiryQueue"), ("classic", "ActiveMQ.DLQ"), ("classic-defaults", "ActiveMQ.DLQ")],
+    indirect=["server"],
+)
+def test_expired_dead_letter_can_be_browsed_and_moved(server, name, connection, queue):
+    dead_letters, session = jmsish.Queue(name), connection.create_session()
+    drain_queue(server.url, dead_letters)
+    session.create_producer(queue).send(message := jmsish.TextMessage("late"), time_to_live=1)
+    wait_until(lambda: time.time() * 1000 > message.jms_expiration + 1, "the expiry time")
+    consumer = session.create_consumer(queue)  # this makes the broker look at the message
+    wait_until(lambda: [each.body for each in session.create_browser(dead_letters)] == ["late"], "the dead letter")
+    assert main(["move", server.url, name, queue.name]) == 0
+    moved = consumer.receive(TIMEOUT)
+    assert (moved.body, moved.jms_expiration) == ("late", 0)

@@ -1,4 +1,4 @@
-"""The redelivery workaround for ActiveMQ Classic.
+"""The workarounds for how ActiveMQ Classic treats returned messages.
 
 Classic does not requeue a message that is released or rolled back. It sends the message to the same link again, behind
 any others that it has already assigned to that link. With a backlog, returning messages therefore reorders them.
@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from jmsish.client.redelivery import Requeue
+from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
 from jmsish.profiles.profile import REQUEUES
 
@@ -60,3 +61,12 @@ def choose_redelivery(consumer: ClientConsumer) -> Requeue:
     if link.stream_threshold or REQUEUES in link.remote_offered_capabilities:
         return Requeue(consumer)
     return RedeliverLocally(consumer)
+
+
+def is_dead_letter_queue(destination: Destination) -> bool:
+    """Recognise the default names of the shared and the individual dead-letter queues.
+
+    With the default transformer, the name is the only sign: a dead letter arrives exactly as it was first sent.
+    """
+    name = destination.name.removeprefix("queue://")
+    return name == "ActiveMQ.DLQ" or name.startswith("ActiveMQ.DLQ.")
