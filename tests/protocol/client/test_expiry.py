@@ -57,6 +57,24 @@ def test_receive_no_wait_skips_many_expired_messages(prefetch: int) -> None:
     assert not peer.messages and not consumer.buffer
 
 
+@pytest.mark.parametrize(
+    ("product", "name", "expected"),
+    [
+        ("ActiveMQ", "ActiveMQ.DLQ", [1, 2]),
+        ("ActiveMQ", "ActiveMQ.DLQ.Queue.orders", [1, 2]),
+        ("ActiveMQ", "orders", [2]),
+        ("other", "ActiveMQ.DLQ", [2]),
+    ],
+)
+def test_only_classics_dead_letter_queues_deliver_expired_messages(product, name, expected) -> None:
+    peer = Peer(properties={"product": product})
+    session = peer.session(AcknowledgeMode.AUTO)
+    consumer = ClientConsumer(session, Queue(name), prefetch=10)
+    peer.run(session.add_consumer(consumer))
+    peer.messages = [*expired(1, 1), message(2)]
+    assert bodies(peer, consumer) == expected
+
+
 def test_zero_prefetch_replaces_an_expired_message() -> None:
     peer = Peer()
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO), prefetch=0)
