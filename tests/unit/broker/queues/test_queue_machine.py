@@ -11,6 +11,7 @@ from itertools import count
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -414,4 +415,4 @@ class LifeWithAStore(QueueMachine):
 
 
 LifeWithAStore.TestCase.settings = settings(QueueMachine.TestCase.settings, max_examples=examples(30))
-TestLifeWithAStore = LifeWithAStore.TestCase
+TestLifeWithAStore = pytest.mark.slow(LifeWithAStore.TestCase)
