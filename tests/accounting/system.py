@@ -58,6 +58,7 @@ class System:
         calls = range(1, len(self.ledger.fates))
         self._faults = set(choose.sample(calls, MAX_FAULTS)) if features.faults else set()
         self._wants_restart = threading.Event()
+        self._progress_at = time.monotonic()
         self.storm_item = None
         """A line that fails, and then loses the connection in each of many calls."""
         if features.storm:
@@ -132,6 +133,7 @@ class System:
             threading.Thread(target=self.cut).start()
 
     def cut(self):
+        self._progress_at = time.monotonic()  # a storm lets nothing through, but its number of cuts is fixed
         self._proxy.cut()
 
     # Running
@@ -198,15 +200,15 @@ class System:
                 template.send(*arguments, **options)
 
     def _wait_for_the_end(self, patience):
-        deadline = time.monotonic() + patience
-        while self.ledger.unfinished() and time.monotonic() < deadline:
+        self._progress_at = time.monotonic()
+        while self.ledger.unfinished() and time.monotonic() < self._progress_at + patience:
             if self._wants_restart.is_set():
                 self._wants_restart.clear()
                 worker = self._choose.choice(self._exposed)
                 worker.stop(TIMEOUT)
                 worker.start()
             if self._collect():
-                deadline = time.monotonic() + patience
+                self._progress_at = time.monotonic()
             self.ledger.check_dead_letters()
             time.sleep(0.02 if self.features.full else 0.01)  # lets the sink fill up
 
