@@ -426,16 +426,14 @@ class ClientProducer:
             fail(self.attached, interruption)
         self.wake_sender()
 
-    def queue_for_resend(self, delivery: Delivery) -> bool:
-        """Keep a send that a connection loss interrupted, to resend it after the reconnect.
+    def can_resend(self, delivery: Delivery) -> bool:
+        """Return False if the send was streamed or transacted, or if the producer is closed."""
+        return bool(delivery.payload) and not self.closed and self.session.controller is None
 
-        Return False if it cannot be resent: it was streamed or transacted, or the producer is closed.
-        """
-        if not delivery.payload or self.closed or self.session.controller is not None:
-            return False
-        self.resend_queue.append((delivery.payload, delivery.context))
+    def resend_first(self, delivery: Delivery) -> None:
+        """Put a send that a connection loss interrupted at the front of `resend_queue`."""
+        self.resend_queue.appendleft((delivery.payload, delivery.context))
         delivery.context = None
-        return True
 
     def _resend(self, link: Link) -> None:
         limit = link.remote_max_message_size

@@ -106,6 +106,7 @@ class ClientSession:
         """Use a new AMQP session, initially or after a reconnect."""
         self.engine_session = engine_session
         engine_session.context = self
+        self._sends_interrupted = False
         # A streamed receive can close the session window in the middle of a message. Broker-J checks the window only
         # between messages, so accept transfers beyond it.
         engine_session.allows_overrun = self.connection.options.stream_threshold is not None
@@ -688,16 +689,28 @@ class ClientSession:
         return unconfirmed
 
     def _interrupt_sends(self, cause: JMSError) -> int:
+        # A failed reconnect attempt may not have replaced the AMQP session, which still lists the same sends.
+        if self._sends_interrupted:
+            return 0
+        self._sends_interrupted = True
         resend_in_flight = self.connection.options.resend_in_flight
         unconfirmed = 0
+        resends = []
         for delivery in messages_in_flight(self.engine_session):
             if delivery.context is None:
                 unconfirmed += 1
-            elif not (resend_in_flight and delivery.link.context.queue_for_resend(delivery)):
+            elif resend_in_flight and delivery.link.context.can_resend(delivery):
+                resends.append(delivery)
+            else:
                 self.sends.resolve(delivery, unknown_outcome(cause))
         for delivery in unwritten_messages(self.engine_session):
-            if not delivery.link.context.queue_for_resend(delivery):
+            if delivery.link.context.can_resend(delivery):
+                resends.append(delivery)
+            else:
                 self.sends.resolve(delivery, cause)
+        # These are older than any send that still waits from an earlier connection loss.
+        for delivery in reversed(resends):
+            delivery.link.context.resend_first(delivery)
         self.sends.wake_all_waiters()
         return unconfirmed if self.controller is None else 0  # Transacted sends are known to be rolled back.
 

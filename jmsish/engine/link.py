@@ -368,7 +368,9 @@ class Link(Endpoint):
         session = self.session
         if not self.is_sender or not (session.backlog or self.held):
             return
-        abandoned = [item.delivery for item in (*session.backlog, *self.held) if item.delivery.link is self]
+        queued = [item for item in (*self.held, *session.backlog) if item.delivery.link is self]
+        # Keep the order of sending: only a partly written delivery is older than the held ones.
+        abandoned = [item.delivery for item in sorted(queued, key=lambda item: not item.started)]
         session.backlog = deque(item for item in session.backlog if item.delivery.link is not self)
         self.held.clear()
         self.queued = 0
