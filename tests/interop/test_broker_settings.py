@@ -9,6 +9,7 @@ import pytest
 import jmsish
 from jmsish import conformance
 from jmsish.cli.main import main
+from jmsish.testing import cut
 from tests.interop import fetch
 from tests.interop.brokers import Artemis
 from tests.interop.support import PEERS, TIMEOUT, drain_queue, fill, on_brokers, wait_until
@@ -119,13 +120,30 @@ def test_check_removes_only_its_own_dead_letters(server, names):
     [("artemis", "ExpiryQueue"), ("classic", "ActiveMQ.DLQ"), ("classic-defaults", "ActiveMQ.DLQ")],
     indirect=["server"],
 )
-def test_expired_dead_letter_can_be_browsed_and_moved(server, name, connection, queue):
-    dead_letters, session = jmsish.Queue(name), connection.create_session()
-    drain_queue(server.url, dead_letters)
-    session.create_producer(queue).send(message := jmsish.TextMessage("late"), time_to_live=1)
-    wait_until(lambda: time.time() * 1000 > message.jms_expiration + 1, "the expiry time")
-    consumer = session.create_consumer(queue)  # this makes the broker look at the message
-    wait_until(lambda: [each.body for each in session.create_browser(dead_letters)] == ["late"], "the dead letter")
-    assert main(["move", server.url, name, queue.name]) == 0
-    moved = consumer.receive(TIMEOUT)
-    assert (moved.body, moved.jms_expiration) == ("late", 0)
+class TestExpiredDeadLetter:
+    @pytest.fixture(autouse=True)
+    def consumer(self, server, name, connection, queue):
+        """Let a message expire, wait until a browser finds its dead letter, and return a consumer of its queue."""
+        dead_letters, session = jmsish.Queue(name), connection.create_session()
+        drain_queue(server.url, dead_letters)
+        session.create_producer(queue).send(message := jmsish.TextMessage("late"), time_to_live=1)
+        wait_until(lambda: time.time() * 1000 > message.jms_expiration + 1, "the expiry time")
+        consumer = session.create_consumer(queue)  # this makes the broker look at the message
+        wait_until(lambda: [each.body for each in session.create_browser(dead_letters)] == ["late"], "the dead letter")
+        return consumer
+
+    def test_can_be_moved(self, server, name, queue, consumer):
+        assert main(["move", server.url, name, queue.name]) == 0
+        moved = consumer.receive(TIMEOUT)
+        assert (moved.body, moved.jms_expiration) == ("late", 0)
+
+    def test_reaches_a_worker_after_a_reader_lost_its_connection(self, server, name):
+        with jmsish.connect(server.url) as reader:
+            consumer = reader.create_session(transacted=True).create_consumer(jmsish.Queue(name))
+            assert consumer.receive(TIMEOUT).body == "late"
+            cut(reader)
+        worker, bodies = jmsish.Worker(server.url), []
+        worker.listener(name)(lambda message: bodies.append(message.body))
+        with worker:
+            wait_until(lambda: worker.health.processed, "the handler")
+        assert bodies == ["late"]
