@@ -389,3 +389,39 @@ def test_backup_that_is_refused_does_not_hold_up_a_topics_dead_letter(app, broke
         run_until(worker, dead_lettered=1)
         assert (subscriber.receive(TIMEOUT).body, subscriber.receive_no_wait()) == ("1", None)
     assert "cannot keep a copy" in caplog.text
+
+
+def test_reconnect_does_not_count_the_attempts_of_a_delayed_copy_twice(site, app):
+    worker, attempts = app.Worker(site.relay_url), []
+
+    @site.listen(worker, retry="requeue")
+    def handle(message, context):
+        attempts.append(context.attempt)
+        if len(attempts) == 1:
+            raise KeyError
+        if not message.jms_redelivered:
+            raise jmsish.DependencyDown
+
+    site.send("1")
+    with worker:
+        site.cut_during_pause(worker, 1)
+        wait_for(lambda: worker.health.processed)
+    assert attempts[-1] == 2
+
+
+def test_batch_is_committed_before_a_suspect_in_it_is_handled(site, app):
+    worker, committed_before = app.Worker(site.url), {}
+
+    @site.listen(worker, batch_size=10)
+    def handle(body: str, context):
+        committed_before[body] = worker.health.processed
+        if body == "urgent":
+            wait_for(lambda: worker._supervisor.slots[0]._receiver.has_backlog)
+
+    site.send("suspect")
+    fail_deliveries(site, 2)
+    with jmsish.JMSTemplate(site.url) as jms:
+        for body in ("first", "urgent"):
+            jms.send("in", body, priority=9)
+    run_until(worker, processed=3)
+    assert committed_before["suspect"] == 2

@@ -83,6 +83,34 @@ def test_handler_without_a_limit_postpones_the_kill_and_commits(start, broker, j
     assert "killing it" in command.log
 
 
+def test_kill_waits_for_the_commit_of_another_message(start, broker, jms, tmp_path):
+    broker.declare_queue("out", max_messages=1, overflow="block")
+    send(jms, "filler", queue="out")
+    send(jms, "long", queue="long")
+    # The supervisor imports this too. It marks the time by which a kill that did not wait would have come.
+    marks_delay = """
+from jmsish.cli.workers.lifecycle import Watchdog
+check_calls = Watchdog._check_calls
+
+def mark_delay(watchdog, status, now):
+    if now - watchdog._working_at > 1:
+        pathlib.Path("delayed").touch()
+    return check_calls(watchdog, status, now)
+
+Watchdog._check_calls = mark_delay
+"""
+    command = start(QUICK + GATE + OVERDUE_BESIDE_UNLIMITED + marks_delay, *ONE)
+    wait_for((tmp_path / "long.running").exists)
+    send(jms, "stuck")
+    command.wait_for_log("postponed until unlimited")
+    (tmp_path / "delayed").unlink(missing_ok=True)
+    (tmp_path / "long.gate").touch()
+    wait_for(lambda: (tmp_path / "delayed").exists() or "killing it" in command.log)
+    assert "killing it" not in command.log
+    assert take_bodies(broker.url, "out", 2) == ["filler", "long"]
+    command.wait_for_log("killing it")
+
+
 def test_handler_that_returns_within_the_grace_commits(start, broker, jms, tmp_path):
     send(jms, "late")
     command = start(shorten(MIN_GRACE_SECONDS=TIMEOUT) + GATE + OVERDUE_BESIDE_UNLIMITED, *ONE)

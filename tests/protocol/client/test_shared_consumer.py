@@ -125,3 +125,11 @@ def test_follower_of_a_suspect_is_not_polled_for():
     assert (rig.peer.run(rig.shared.poll()), len(rig.peer.messages)) == (None, 1)
     rig.shared.acknowledge([suspect])
     assert rig.peer.run(rig.shared.poll()).context.body == "a2"
+
+
+def test_group_goes_on_after_its_suspect_was_given_back():
+    rig = Rig(a1=Redelivery(max_held=1, is_suspect=True))
+    rig.enqueue("a1")
+    rig.peer.run(rig.shared.return_unread(rig.receive()))
+    rig.enqueue("a1")
+    assert rig.peer.run(rig.shared.poll()).context.body == "a1"
