@@ -151,7 +151,7 @@ async def call_observer(variables: Context, observer: Callable[..., object], *ar
 
 
 class HandlerRunner:
-    """Calls a slot's handlers, one call at a time.
+    """Calls a unit's handlers, one call at a time.
 
     A plain function runs in a thread, so that it cannot block the event loop.
     """

@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from jmsish.app.handlers import Handler
 from jmsish.app.routing import ListenerSettings
 
-Listener = tuple[ListenerSettings, Handler]
+Registration = tuple[ListenerSettings, Handler]
 
 _KEPT = 2
 """Two listeners without a type can share a source, but a third with a type makes them conflict with each other."""
@@ -20,13 +20,13 @@ class ConflictIndex:
     """
 
     def __init__(self) -> None:
-        self._first: dict[Hashable, list[Listener]] = {}
+        self._first: dict[Hashable, list[Registration]] = {}
 
-    def find_related(self, listeners: Sequence[Listener]) -> list[Listener]:
+    def find_related(self, listeners: Sequence[Registration]) -> list[Registration]:
         keys = (key for settings, _ in listeners for key in _list_keys(settings))
         return list(dict.fromkeys(each for key in keys for each in self._first.get(key, ())))
 
-    def add(self, listeners: Sequence[Listener]) -> None:
+    def add(self, listeners: Sequence[Registration]) -> None:
         for listener in listeners:
             for key in _list_keys(listener[0]):
                 if len(first := self._first.setdefault(key, [])) < _KEPT:

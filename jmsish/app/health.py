@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from jmsish.app.job import Job
 from jmsish.app.policy import error_type
-from jmsish.app.routing import Route
+from jmsish.app.routing import Listener
 from jmsish.destination import Destination
 
 DURATION_BOUNDS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0, float("inf"))
@@ -98,7 +98,7 @@ class WorkerHealth:
 
 
 class Counters:
-    """The counts of one listener in one slot. No two threads write the same count, so none needs a lock."""
+    """The counts of one listener in one unit. No two threads write the same count, so none needs a lock."""
 
     __slots__ = (
         "dead_lettered", "duration_counts", "duration_sum", "errors", "paused", "processed", "retried", "skipped"
@@ -110,17 +110,17 @@ class Counters:
         self.duration_sum = 0.0
         self.duration_counts = [0] * len(DURATION_BOUNDS)
 
-    def count_failure(self, route: Route, error: Exception) -> None:
-        name, known = error_type(error), route.error_names
+    def count_failure(self, listener: Listener, error: Exception) -> None:
+        name, known = error_type(error), listener.error_names
         if len(known) < MAX_ERROR_NAMES:
             known.add(name)
         self.errors[name if name in known else OTHER_ERRORS] += 1
 
 
-class SlotState(NamedTuple):
+class UnitState(NamedTuple):
     """A snapshot of one unit of concurrency."""
 
-    counters: Mapping[Route, Counters]
+    counters: Mapping[Listener, Counters]
     jobs: Sequence[Job]
     running: Job | None
     running_for: float
@@ -128,16 +128,16 @@ class SlotState(NamedTuple):
     is_overdue: bool
 
 
-def summarize(route: Route, slots: Sequence[SlotState]) -> ListenerHealth:
-    """Add up the state of a listener over the slots that run it."""
-    counters = [slot.counters[route] for slot in slots]
-    jobs = [job for slot in slots for job in slot.jobs if job.route is route]
+def summarize(listener: Listener, units: Sequence[UnitState]) -> ListenerHealth:
+    """Add up the state of a listener over the units that run it."""
+    counters = [unit.counters[listener] for unit in units]
+    jobs = [job for unit in units for job in unit.jobs if job.listener is listener]
     errors: Counter[str] = Counter()
     for each in counters:
-        errors.update(dict(each.errors))  # copied first, because the slot may add to it
+        errors.update(dict(each.errors))  # copied first, because the unit may add to it
     return ListenerHealth(
-        name=route.name,
-        destination=route.settings.source.destination,
+        name=listener.name,
+        destination=listener.settings.source.destination,
         processed=sum(each.processed for each in counters),
         failures=sum(errors.values()),
         retried=sum(each.retried for each in counters),
@@ -146,8 +146,8 @@ def summarize(route: Route, slots: Sequence[SlotState]) -> ListenerHealth:
         errors=dict(errors),
         in_flight=len(jobs),
         held=tuple(job.message.jms_message_id or "(no ID)" for job in jobs),
-        oldest_running=max((s.running_for for s in slots if s.running and s.running.route is route), default=0.0),
-        problem=next(filter(None, (slot.problem for slot in slots)), None),
+        oldest_running=max((s.running_for for s in units if s.running and s.running.listener is listener), default=0.0),
+        problem=next(filter(None, (unit.problem for unit in units)), None),
         duration_sum=sum(each.duration_sum for each in counters),
         duration_counts=tuple(map(sum, zip(*(each.duration_counts for each in counters), strict=True))),
         skipped=sum(each.skipped for each in counters),

@@ -21,7 +21,7 @@ from jmsish.app.handlers import create_reply
 from jmsish.app.listener_state import ListenerState, Outage
 from jmsish.app.log_fields import create_log_fields
 from jmsish.app.policy import Action, Cause, Decision, Failure, Progress, classify_send, summarize_error
-from jmsish.app.routing import ListenerGroup, Route
+from jmsish.app.routing import Dispatcher, Listener
 from jmsish.client.connection import ClientConnection
 from jmsish.client.links import MandatoryTopic
 from jmsish.client.vendors import Vendor, vendor_of
@@ -43,7 +43,7 @@ _HALF_OPEN_MILLISECONDS = 1_200_000
 class Job(Progress):
     """A received message, its listener, and what must be sent before it can be committed.
 
-    The slot reports what happened by calling these methods, and the policy decides what follows.
+    The unit reports what happened by calling these methods, and the policy decides what follows.
     """
 
     context: ListenerContext | None = None
@@ -64,11 +64,16 @@ class Job(Progress):
     _earlier_removal: Decision | None = None
 
     def __init__(
-        self, message: Message, delivery: Delivery, route: Route, connection: ClientConnection, state: ListenerState
+        self,
+        message: Message,
+        delivery: Delivery,
+        listener: Listener,
+        connection: ClientConnection,
+        state: ListenerState,
     ) -> None:
         self.message = message
         self.delivery = delivery
-        self.route = route
+        self.listener = listener
         self._connection = connection
         self._state = state
         self._loss_count = state.loss_count
@@ -150,21 +155,25 @@ class Job(Progress):
     @property
     def is_suspect(self) -> bool:
         # No other process can have had the messages of a private queue.
-        return self.crashes > 0 and self.route.policy.is_suspect(self) and self.route.settings.source.outlives_consumer
+        return (
+            self.crashes > 0
+            and self.listener.policy.is_suspect(self)
+            and self.listener.settings.source.outlives_consumer
+        )
 
-    def admit(self, group: ListenerGroup) -> float:
+    def admit(self, dispatcher: Dispatcher) -> float:
         """Restore what a copy says about its original, and return the seconds until the message is due.
 
         If no handler may see it, this prepares its dead letter.
         """
-        message, settings, now = self.message, self.route.settings, self._connection.wall_milliseconds()
-        retry = None if group.retry_queue is None else read_retry(message, group.retry_queue)
+        message, settings, now = self.message, self.listener.settings, self._connection.wall_milliseconds()
+        retry = None if dispatcher.retry_queue is None else read_retry(message, dispatcher.retry_queue)
         if retry is not None:  # a remembered number already includes the copy's
             self.attempts = max(self.attempts, retry.attempts) if self._key else self.attempts + retry.attempts
-        if topic := read_original_topic(message, settings.source.destination, group.retry_queue):
+        if topic := read_original_topic(message, settings.source.destination, dispatcher.retry_queue):
             message.jms_destination = topic
         elif retry is not None and self._connection.declarer is not None:  # it was addressed to a delay queue
-            message.jms_destination = group.retry_queue
+            message.jms_destination = dispatcher.retry_queue
         if retry is not None:  # ActiveMQ Classic ignores a copy's delay by default, and otherwise extends its expiry
             message.jms_expiration = retry.expiration
         decision = self._earlier_removal or settings.policy.admit(
@@ -191,17 +200,17 @@ class Job(Progress):
         return self.sends is None and self.removal is None
 
     def create_context(self) -> ListenerContext:
-        context, source = ListenerContext(self.message, self.attempts + 1), self.route.settings.source
+        context, source = ListenerContext(self.message, self.attempts + 1), self.listener.settings.source
         context.destination, context.subscription = source.destination, source.subscription
-        context._listener = self.route.facts
+        context._listener = self.listener.facts
         return context
 
     def begin_attempt(self) -> tuple[ListenerContext, Context]:
         """Return the context and the context variables for a call of the handler."""
-        context, route = self.create_context(), self.route
+        context, listener = self.create_context(), self.listener
         self.context = context
-        if route.settings.time_limit is not None:
-            context.deadline = monotonic() + route.settings.time_limit
+        if listener.settings.time_limit is not None:
+            context.deadline = monotonic() + listener.settings.time_limit
         variables = self.variables = copy_context()
         variables.run(current_context.set, context)
         return context, variables
@@ -227,11 +236,11 @@ class Job(Progress):
 
     def record_handler_error(self, error: Exception) -> None:
         is_undecodable = self.context is not None and error is self.context._decode_error
-        self.failure = Failure(Cause.PERMANENT, error) if is_undecodable else self.route.policy.classify(error)
+        self.failure = Failure(Cause.PERMANENT, error) if is_undecodable else self.listener.policy.classify(error)
 
     def find_outage(self, error: Exception) -> Outage | None:
         """Return the wait that a handler's exception demands of the whole listener, if any."""
-        _, reported, retry_after = self.route.policy.classify(error)
+        _, reported, retry_after = self.listener.policy.classify(error)
         return None if retry_after is None else Outage(monotonic() + retry_after, summarize_error(reported))
 
     def record_send_error(self, error: Exception) -> None:
@@ -260,7 +269,7 @@ class Job(Progress):
         """A reply that waits for the commit, so that a requester that has gone cannot fail the transaction."""
         if self.removal is None:
             return self._reply
-        is_reported = self.removal.action is Action.DEAD_LETTER and self.route.settings.reply_errors
+        is_reported = self.removal.action is Action.DEAD_LETTER and self.listener.settings.reply_errors
         return create_error_reply(self.message, self.removal.error) if is_reported else None
 
     # Failures
@@ -273,7 +282,7 @@ class Job(Progress):
             self.sends = None  # the refused sends were rolled back, and the next attempt may choose others
         expiration = self.message.jms_expiration
         expires_in = (expiration - self._connection.wall_milliseconds()) / 1000 if expiration else None
-        decision = self.route.policy.decide(self, failure, monotonic(), expires_in)
+        decision = self.listener.policy.decide(self, failure, monotonic(), expires_in)
         if decision.action in (Action.DEAD_LETTER, Action.REQUEUE):
             self._remove(decision)
         elif self.removal is not None and not self.removal.is_final:  # it is still here, so it gets another chance
@@ -285,19 +294,19 @@ class Job(Progress):
 
     def gives_up_on_send(self) -> bool:
         """Return whether to stop waiting for a send that the broker has not confirmed in time."""
-        gives_up = self.route.policy.gives_up_on_send(self, monotonic())
+        gives_up = self.listener.policy.gives_up_on_send(self, monotonic())
         self.remember()  # that has started the clock of the pause
         return gives_up
 
     def _remove(self, decision: Decision) -> None:
         """Replace the sends with a dead letter or a delayed copy."""
-        message, connection, queue = self.message, self._connection, self.route.facts.retry_queue
+        message, connection, queue = self.message, self._connection, self.listener.facts.retry_queue
         vendor = vendor_of(connection.profile)
         if decision.action is Action.REQUEUE:
             assert queue is not None
             delay, delay_queue = decision.delay, None
             if connection.declarer is not None:  # each delay takes a queue, so it has no random part
-                delay = self.route.policy.delay(self.attempts)
+                delay = self.listener.policy.delay(self.attempts)
                 delay_queue = connection.declarer.route_retry(queue, delay)
             now = connection.wall_milliseconds()
             copies = [create_retry(message, queue, self.attempts, delay, now, vendor, delay_queue)]
@@ -307,8 +316,8 @@ class Job(Progress):
 
     def _create_dead_letters(self, decision: Decision, vendor: Vendor) -> list[OutgoingMessage]:
         """Return the sends that store a dead letter. A topic stores it only if it has a subscription."""
-        create = partial(create_dead_letter, self.message, self.route, decision, self.attempts, vendor)
-        letter, source = create(), self.route.settings.source
+        create = partial(create_dead_letter, self.message, self.listener, decision, self.attempts, vendor)
+        letter, source = create(), self.listener.settings.source
         if not letter.destination.is_topic or letter.destination.is_temporary:
             return [letter]
         if not vendor.discards_unheard:
@@ -339,8 +348,8 @@ class Job(Progress):
     def log(self, level: int, text: str, *arguments: object, error: BaseException | None = None) -> None:
         """Log a record about this message, in the context variables of its attempt."""
         attempt = self.attempts if self.context is None else self.context.attempt
-        fields = create_log_fields(self.route.name, self.route.settings.source.destination, self.message, attempt)
+        fields = create_log_fields(self.listener.name, self.listener.settings.source.destination, self.message, attempt)
         self.copy_variables().run(_log.log, level, text, *arguments, exc_info=error, extra=fields)
 
     def __str__(self) -> str:
-        return f"message {self.message.jms_message_id} from {self.route.settings.source.destination}"
+        return f"message {self.message.jms_message_id} from {self.listener.settings.source.destination}"

@@ -87,7 +87,7 @@ class ListenerState:
         return bool(self._progress)
 
     def remember(self, key: Hashable, progress: Progress, loss_count: int) -> None:
-        """Keep a failed message's progress. Another slot may get the message before its holder notices a loss.
+        """Keep a failed message's progress. Another unit may get the message before its holder notices a loss.
 
         ``loss_count`` is the one at the message's arrival, since its consumer may have been lost a moment ago.
         """

@@ -9,11 +9,18 @@ from functools import partial
 from types import TracebackType
 from typing import Any
 
-from jmsish.app.context import COMPLETED, ListenerContext
+from jmsish.app.context import COMPLETED, ListenerContext, ListenerFacts
 from jmsish.app.handlers import Handler
 from jmsish.app.stacks import read_stack
 
 Middleware = Callable[[ListenerContext, Callable[[], Any]], Any]
+
+
+class InboxMiddleware:
+    """The base by which the worker recognises the inbox, without importing it."""
+
+    def _on_start(self, listener: ListenerFacts) -> None:
+        """Check a listener's settings. The worker calls this as it starts."""
 
 
 class Pipeline:

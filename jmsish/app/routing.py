@@ -104,7 +104,7 @@ class ListenerSettings:
         return replace(self, middleware=(*middleware, *self.middleware))
 
 
-class Route:
+class Listener:
     """A listener of a running worker."""
 
     def __init__(self, name: str, settings: ListenerSettings, handler: Handler, facts: ListenerFacts) -> None:
@@ -126,11 +126,14 @@ class Route:
                 on_start(self.facts)
 
 
+Route = Listener  # the name that dead_letters imports
+
+
 @dataclass(eq=False)
-class ListenerGroup:
+class Dispatcher:
     """The listeners that share a consumer for each unit of concurrency, and the state that those consumers share."""
 
-    routes: dict[str | None, Route]
+    listeners: dict[str | None, Listener]
     """The listener for each JMSType. None stands for all other types."""
     source: Source
     flow: Flow
@@ -144,32 +147,32 @@ class ListenerGroup:
         self.state = ListenerState(self.flow.concurrency)
 
     @property
-    def default_route(self) -> Route:
-        return self.routes.get(None) or next(iter(self.routes.values()))
+    def default_listener(self) -> Listener:
+        return self.listeners.get(None) or next(iter(self.listeners.values()))
 
     @property
     def is_typed(self) -> bool:
-        return [*self.routes] != [None]
+        return [*self.listeners] != [None]
 
-    def find_route(self, message: Message) -> Route:
+    def find_listener(self, message: Message) -> Listener:
         """Return a message's listener. For an unknown type, that is the one whose dead-letter queue takes it."""
-        return self.routes.get(message.jms_type) or self.default_route
+        return self.listeners.get(message.jms_type) or self.default_listener
 
 
-def group_listeners(
-    listeners: Iterable[tuple[ListenerSettings, Handler]], worker: ListenerFacts
-) -> list[ListenerGroup]:
-    """Give the listeners of a source one group if any has a type, and otherwise a group each.
+def create_dispatchers(
+    registrations: Iterable[tuple[ListenerSettings, Handler]], worker: ListenerFacts
+) -> list[Dispatcher]:
+    """Give the listeners of a source one dispatcher if any has a type, and otherwise a dispatcher each.
 
     Raises:
         ValueError: Listeners that share a consumer or a subscription name conflict.
         TypeError: A listener's middleware does not fit its handler.
     """
-    by_source: dict[Source, list[Route]] = {}
+    by_source: dict[Source, list[Listener]] = {}
     names: Counter[tuple[str, Destination]] = Counter()
-    listeners = list(listeners)
-    typed = {settings.source for settings, _ in listeners if settings.type is not None}
-    for settings, handler in listeners:
+    registrations = list(registrations)
+    typed = {settings.source for settings, _ in registrations if settings.type is not None}
+    for settings, handler in registrations:
         source = settings.source
         source.check_client_id(worker.client_id)
         key = handler.name, source.destination
@@ -184,53 +187,54 @@ def group_listeners(
             retry_queue=retry_queue,
             concurrency=settings.flow.concurrency,
         )
-        by_source.setdefault(source, []).append(Route(name, settings, handler, facts))
-    _check_subscription_names([route for routes in by_source.values() for route in routes])
-    groups: list[ListenerGroup] = []
-    for source, routes in by_source.items():
-        groups += map(_create_group, [routes] if source in typed else [[one] for one in routes])
-    return groups
+        by_source.setdefault(source, []).append(Listener(name, settings, handler, facts))
+    _check_subscription_names([listener for listeners in by_source.values() for listener in listeners])
+    dispatchers: list[Dispatcher] = []
+    for source, listeners in by_source.items():
+        dispatchers += map(_create_dispatcher, [listeners] if source in typed else [[one] for one in listeners])
+    return dispatchers
 
 
-def _check_subscription_names(routes: list[Route]) -> None:
+def _check_subscription_names(listeners: list[Listener]) -> None:
     """Refuse one name for two subscriptions. Each listener would replace the other's, and discard its messages."""
-    users: dict[tuple[str | None, object], Route] = {}
-    for route in routes:
-        source = route.settings.source
+    users: dict[tuple[str | None, object], Listener] = {}
+    for listener in listeners:
+        source = listener.settings.source
         # JMS keeps the names of durable and non-durable subscriptions apart, but their retry queue would be the same.
-        for use in (source.durable, *["retry"] * route.policy.requeues) if source.subscription else ():
-            other = users.setdefault((source.subscription, use), route)
+        for use in (source.durable, *["retry"] * listener.policy.requeues) if source.subscription else ():
+            other = users.setdefault((source.subscription, use), listener)
             if other.settings.source != source:
                 raise ValueError(
-                    f"{other.name} and {route.name} use the name {source.subscription!r} for different subscriptions, "
-                    f"to {other.settings.source.describe()} and to {source.describe()}: give each its own name"
+                    f"{other.name} and {listener.name} use the name {source.subscription!r} for different "
+                    f"subscriptions, to {other.settings.source.describe()} and to {source.describe()}: "
+                    "give each its own name"
                 )
 
 
-def _create_group(routes: list[Route]) -> ListenerGroup:
-    source, flow = routes[0].settings.source, routes[0].settings.flow
-    group = ListenerGroup({}, source, flow)
-    for route in routes:
-        other = group.routes.setdefault(route.settings.type, route)
-        if other is not route:
+def _create_dispatcher(listeners: list[Listener]) -> Dispatcher:
+    source, flow = listeners[0].settings.source, listeners[0].settings.flow
+    dispatcher = Dispatcher({}, source, flow)
+    for listener in listeners:
+        other = dispatcher.listeners.setdefault(listener.settings.type, listener)
+        if other is not listener:
             raise ValueError(
-                f"{other.name} and {route.name} both have type={route.settings.type!r} on {source.destination}: "
+                f"{other.name} and {listener.name} both have type={listener.settings.type!r} on {source.destination}: "
                 "give each listener its own type"
             )
-        if route.settings.flow != flow:
+        if listener.settings.flow != flow:
             raise ValueError(
-                f"{routes[0].name} and {route.name} share a consumer of {source.destination}: give them the same "
+                f"{listeners[0].name} and {listener.name} share a consumer of {source.destination}: give them the same "
                 "concurrency, batch_size and prefetch"
             )
-    if any(route.policy.requeues for route in routes):
-        group.retry_queue = routes[0].facts.retry_queue
-    return group
+    if any(listener.policy.requeues for listener in listeners):
+        dispatcher.retry_queue = listeners[0].facts.retry_queue
+    return dispatcher
 
 
-def find_competitors(groups: Iterable[ListenerGroup]) -> list[list[Route]]:
+def find_competitors(dispatchers: Iterable[Dispatcher]) -> list[list[Listener]]:
     """Return each set of listeners that divide a source's messages between them at random."""
-    by_source: dict[Source, list[Route]] = {}
-    for group in groups:
-        if group.source.selector is None and group.source.outlives_consumer and None in group.routes:
-            by_source.setdefault(group.source, []).append(group.routes[None])
-    return [routes for routes in by_source.values() if len(routes) > 1]
+    by_source: dict[Source, list[Listener]] = {}
+    for dispatcher in dispatchers:
+        if dispatcher.source.selector is None and dispatcher.source.outlives_consumer and None in dispatcher.listeners:
+            by_source.setdefault(dispatcher.source, []).append(dispatcher.listeners[None])
+    return [listeners for listeners in by_source.values() if len(listeners) > 1]

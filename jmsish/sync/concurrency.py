@@ -134,7 +134,7 @@ def call_observer(variables: Context, observer: Callable[..., object], *argument
 
 
 class HandlerRunner:
-    """Calls a slot's handlers directly, in the caller's thread."""
+    """Calls a unit's handlers directly, in the caller's thread."""
 
     def __init__(self, pipelines: Sequence[Pipeline], name: str) -> None:
         self._thread = threading.get_ident()

@@ -12,7 +12,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import jmsish.aio
-from jmsish.sync.worker_slot import Slot
+from jmsish.sync.worker.unit import Unit
 
 TIMEOUT = 60
 
@@ -104,8 +104,8 @@ def restart_after_crashes(*arguments, **options):
 
 def record_waits(monkeypatch):
     """Return a list that gets an entry whenever a threaded worker has waited before it tries a message again."""
-    waits, wait = [], Slot._wait
-    monkeypatch.setattr(Slot, "_wait", lambda *arguments: waits.append(wait(*arguments)))
+    waits, wait = [], Unit._wait
+    monkeypatch.setattr(Unit, "_wait", lambda *arguments: waits.append(wait(*arguments)))
     return waits
 
 

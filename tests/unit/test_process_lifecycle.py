@@ -5,10 +5,10 @@ import math
 import pytest
 
 from jmsish.cli.workers import supervisor
-from jmsish.cli.workers.lifecycle import Action, Exit, RestartPolicy, Watchdog
-from jmsish.cli.workers.reports import Activity, Call, Cause, Failure, Status
+from jmsish.cli.workers.lifecycle import Exit, Remedy, RestartPolicy, Watchdog
+from jmsish.cli.workers.reports import Activity, Call, ExitCause, ProcessFailure, Status
 
-WARN, STOP, KILL = Action.WARN, Action.STOP, Action.KILL
+WARN, STOP, KILL = Remedy.WARN, Remedy.STOP, Remedy.KILL
 TICK = 0.25
 
 
@@ -24,7 +24,7 @@ def follow(report, *, activity=lambda now: Activity(), stop_at=None, last_load=0
 
 
 def actions(*arguments, **options):
-    return {now: verdict.action for now, verdict in follow(*arguments, **options).items()}
+    return {now: verdict.remedy for now, verdict in follow(*arguments, **options).items()}
 
 
 def handler(now, limit=math.inf, *, ends=math.inf, is_coroutine=False):
@@ -75,7 +75,7 @@ class TestOverdue:
     @pytest.mark.parametrize(("limit", "killed_at"), [(1, 11), (10, 20), (60, 120)])
     def test_grace_is_as_long_as_the_limit_and_at_least_ten_seconds(self, limit, killed_at):
         verdicts = follow(lambda now: Status(handler(now, limit)))
-        assert [each.action for each in verdicts.values()] == [STOP, KILL]
+        assert [each.remedy for each in verdicts.values()] == [STOP, KILL]
         assert killed_at <= max(verdicts) <= killed_at + 1
         assert verdicts[max(verdicts)].stack == "its stack"
 
@@ -89,7 +89,7 @@ class TestOverdue:
 class TestStuck:
     def test_handler_without_a_limit_postpones_the_kill(self):
         verdicts = follow(lambda now: Status(handler(now, 1) + handler(now, ends=300)))
-        assert {now: each.action for now, each in verdicts.items()} == {1.25: STOP, 11: WARN, 300.75: KILL}
+        assert {now: each.remedy for now, each in verdicts.items()} == {1.25: STOP, 11: WARN, 300.75: KILL}
         assert "postponed until limit inf, which has no time_limit, has finished" in verdicts[11].reason
 
     def test_handler_with_a_longer_limit_gets_its_own_grace(self):
@@ -147,7 +147,7 @@ class TestExiting:
 
 
 CRASH = Exit(-9)
-CANNOT_LOAD = Exit(1, has_loaded=False, failure=Failure("no database"))
+CANNOT_LOAD = Exit(1, has_loaded=False, failure=ProcessFailure("no database"))
 
 
 class TestRestart:
@@ -179,7 +179,7 @@ class TestRestart:
         policy = RestartPolicy()
         assert [policy.decide(each) for each in (CRASH, CANNOT_LOAD, Exit(1, has_loaded=False))] == [0.25, 0.5, 1]
 
-    @pytest.mark.parametrize("cause", [Cause.USAGE, Cause.CONFIGURATION])
+    @pytest.mark.parametrize("cause", [ExitCause.USAGE, ExitCause.CONFIGURATION])
     def test_mistake_ends_the_command_at_any_time(self, cause):
-        failure = Failure("wrong password", cause)
+        failure = ProcessFailure("wrong password", cause)
         assert RestartPolicy().decide(Exit(1, has_committed=True, failure=failure)) == failure

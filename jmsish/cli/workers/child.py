@@ -21,7 +21,7 @@ from jmsish.app.signals import StopSignals, find_signals, is_handled, request_st
 from jmsish.cli.errors import FAILURES, UsageError, describe
 from jmsish.cli.output import format_traceback, log_to_stderr, log_unless_handled
 from jmsish.cli.workers.calls import CallTracker, OutOfMemory
-from jmsish.cli.workers.reports import Cause, Failure, Metrics, Pipe, Request, Status
+from jmsish.cli.workers.reports import ExitCause, Metrics, Pipe, ProcessFailure, Request, Status
 from jmsish.cli.workers.service import Loader, LoadError, Service
 from jmsish.cli.workers.subprocesses import kill_group, lead_group
 from jmsish.errors import JMSError
@@ -69,18 +69,22 @@ def run_child(
             threading._shutdown()  # type: ignore[attr-defined]
 
 
-def _describe_failure(error: BaseException, has_loaded: bool) -> Failure:
+def _describe_failure(error: BaseException, has_loaded: bool) -> ProcessFailure:
     origin = error.__cause__ if isinstance(error, LoadError) and error.__cause__ else error
     is_expected = origin is error and isinstance(error, (*FAILURES, OutOfMemory))
     text, traceback = describe(error), "" if is_expected else format_traceback(origin)
     if isinstance(error, UsageError):
-        return Failure(text, Cause.USAGE)
+        return ProcessFailure(text, ExitCause.USAGE)
     if has_loaded:  # workers and relays wait out every JMSError that waiting can cure
-        return Failure(text, Cause.CONFIGURATION if isinstance(error, JMSError) else Cause.OTHER, traceback)
+        return ProcessFailure(
+            text, ExitCause.CONFIGURATION if isinstance(error, JMSError) else ExitCause.OTHER, traceback
+        )
     if isinstance(origin, OSError) and origin.errno == errno.EADDRINUSE:
         advice = "each process loads it, and only one can listen on a port; --http serves the metrics of all"
-        return Failure(f"cannot load the application: {describe(origin)}: {advice}", Cause.PORT_IN_USE, traceback)
-    return Failure(f"cannot load the application: {text}", Cause.OTHER, traceback)
+        return ProcessFailure(
+            f"cannot load the application: {describe(origin)}: {advice}", ExitCause.PORT_IN_USE, traceback
+        )
+    return ProcessFailure(f"cannot load the application: {text}", ExitCause.OTHER, traceback)
 
 
 class _SupervisorLink:
@@ -121,7 +125,7 @@ class _SupervisorLink:
             # From here on, each report also stops the workers that run in other threads.
             self._is_stop_requested = self._has_left = True
 
-    def finish(self, failure: Failure | None) -> None:
+    def finish(self, failure: ProcessFailure | None) -> None:
         """Send the final counts, and the failure if there is one."""
         self._send_status()
         if failure is not None:
@@ -152,7 +156,7 @@ class _SupervisorLink:
             request_stop()  # again, because the worker may have started since
         with self._sending:
             calls = self._tracker.list_calls()  # first, so that a call that ends meanwhile shows as a commit
-            states = [] if worker._supervisor is None else [slot.state() for slot in worker._supervisor.slots]
+            states = [] if worker._supervisor is None else [unit.state() for unit in worker._supervisor.units]
             is_committing = any(state.jobs and not state.is_overdue for state in states)
             healths = [source.health for source in self._sources]
             handled = list(filter(is_handled, _FORWARDED_SIGNALS))
@@ -171,7 +175,7 @@ class _SupervisorLink:
                 _log.exception("cannot collect the metrics of this process")
                 self._send(Metrics([]))
 
-    def _send(self, report: Status | Metrics | Failure) -> None:
+    def _send(self, report: Status | Metrics | ProcessFailure) -> None:
         with self._sending, suppress(OSError):  # the supervisor is gone, which _listen notices
             self._reports.send(report)
 

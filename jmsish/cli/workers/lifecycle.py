@@ -24,7 +24,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import NamedTuple
 
-from jmsish.cli.workers.reports import Activity, Call, Cause, Failure, Status
+from jmsish.cli.workers.reports import Activity, Call, ExitCause, ProcessFailure, Status
 
 LOAD_SECONDS = 30.0
 LOAD_STOP_SECONDS = 5.0  # below the 10 s after which Docker kills a container
@@ -46,14 +46,14 @@ def find_grace(time_limit: float) -> float:
     return max(time_limit, MIN_GRACE_SECONDS)
 
 
-class Action(Enum):
+class Remedy(Enum):
     WARN = auto()
     STOP = auto()
     KILL = auto()
 
 
 class Verdict(NamedTuple):
-    action: Action
+    remedy: Remedy
     reason: str
     """Continues a sentence about the process."""
     stack: str = ""
@@ -104,7 +104,7 @@ class Watchdog:
             # Calls are judged only by a new report. Since an older one, a handler without a limit may have started.
             verdict = self._check_silence(activity, now) if status is None else self._check_calls(status, now)
             verdict = verdict or self._check_exit(self._status, now)
-        if verdict is not None and verdict.action is Action.KILL:
+        if verdict is not None and verdict.remedy is Remedy.KILL:
             self.kill_reason = verdict.reason
         return verdict
 
@@ -121,23 +121,23 @@ class Watchdog:
 
     def _check_loading(self, now: float) -> Verdict | None:
         if self._stop_requested_at is not None and now - self._stop_requested_at >= LOAD_STOP_SECONDS:
-            return Verdict(Action.KILL, "is still loading the application, and cannot stop")
+            return Verdict(Remedy.KILL, "is still loading the application, and cannot stop")
         if now >= self._load_deadline and self.is_responsive:
             self.is_responsive = False
-            return Verdict(Action.WARN, f"is still loading the application after {now - self.started_at:.0f} s")
+            return Verdict(Remedy.WARN, f"is still loading the application after {now - self.started_at:.0f} s")
         return None
 
     def _check_silence(self, activity: Activity, now: float) -> Verdict | None:
         limit, frozen_for = activity.longest_limit, now - max(self._heard_at, self._changed_at)
         if limit and frozen_for >= limit + find_grace(limit):  # never, if the limit is infinite
             reason = f"has not responded for {frozen_for:.0f} s, in a handler with a time_limit of {limit:g} s"
-            return Verdict(Action.KILL, reason)
+            return Verdict(Remedy.KILL, reason)
         if not limit and frozen_for >= IDLE_SILENCE_SECONDS:
-            return Verdict(Action.KILL, f"has not responded for {frozen_for:.0f} s, and runs no handler")
+            return Verdict(Remedy.KILL, f"has not responded for {frozen_for:.0f} s, and runs no handler")
         if now - self._heard_at >= SILENCE_SECONDS and self.is_responsive:
             self.is_responsive = False
             reason = f"has not responded for {SILENCE_SECONDS:g} s: it is suspended, or a call holds the GIL"
-            return Verdict(Action.WARN, reason)
+            return Verdict(Remedy.WARN, reason)
         return None
 
     def _check_calls(self, status: Status, now: float) -> Verdict | None:
@@ -146,7 +146,7 @@ class Watchdog:
             if late is None:
                 return None
             self._stop_requested_at = now
-            return Verdict(Action.STOP, f"takes no new messages, because {late.description} is overdue")
+            return Verdict(Remedy.STOP, f"takes no new messages, because {late.description} is overdue")
         stuck = next(filter(_is_stuck, status.calls), None)
         if stuck is None:
             return None
@@ -156,19 +156,19 @@ class Watchdog:
             return self._postpone(reason, max(others, key=lambda each: each.time_limit))
         has_settled = now - max(self._stop_requested_at, self._working_at, self._committing_at) >= SETTLE_SECONDS
         has_waited = now - max(self._stop_requested_at, self._working_at) >= COMMIT_SECONDS
-        return Verdict(Action.KILL, reason, stuck.stack) if has_settled or has_waited else None
+        return Verdict(Remedy.KILL, reason, stuck.stack) if has_settled or has_waited else None
 
     def _postpone(self, reason: str, other: Call) -> Verdict | None:
         if self._is_postponed:
             return None
         self._is_postponed = True
         note = ", which has no time_limit," if other.time_limit == math.inf else ""
-        return Verdict(Action.WARN, f"{reason}; the kill is postponed until {other.description}{note} has finished")
+        return Verdict(Remedy.WARN, f"{reason}; the kill is postponed until {other.description}{note} has finished")
 
     def _check_exit(self, status: Status, now: float) -> Verdict | None:
         # A worker in another thread may still be finishing its handlers.
         if status.has_stopped and not status.calls and now - max(self._running_at, self._working_at) >= EXIT_SECONDS:
-            return Verdict(Action.KILL, f"has not exited {EXIT_SECONDS:g} s after its worker stopped")
+            return Verdict(Remedy.KILL, f"has not exited {EXIT_SECONDS:g} s after its worker stopped")
         return None
 
 
@@ -188,7 +188,7 @@ class Exit(NamedTuple):
     lifetime: float = 0.0
     has_loaded: bool = True
     has_committed: bool = False
-    failure: Failure | None = None
+    failure: ProcessFailure | None = None
     kill_reason: str | None = None
 
     @property
@@ -215,14 +215,18 @@ class RestartPolicy:
         self._has_loaded = False
         self._backoff = MIN_BACKOFF
 
-    def decide(self, end: Exit) -> float | Failure:
+    def decide(self, end: Exit) -> float | ProcessFailure:
         """Return the seconds to wait before starting a replacement, or the failure that ends the command."""
         self._has_loaded |= end.has_loaded
         failure = end.failure
-        if failure is not None and (failure.cause in (Cause.USAGE, Cause.CONFIGURATION) or not self._has_loaded):
+        if failure is not None and (
+            failure.cause in (ExitCause.USAGE, ExitCause.CONFIGURATION) or not self._has_loaded
+        ):
             return failure
         if end.status == 1 and not self._has_loaded:  # a script without a main guard, for example
-            return Failure("cannot start a process: it exited with status 1 before it had loaded the application")
+            return ProcessFailure(
+                "cannot start a process: it exited with status 1 before it had loaded the application"
+            )
         # None of these can repeat quickly without getting work done.
         if end.has_committed or end.kill_reason is not None or end.lifetime >= STABLE_SECONDS:
             self._backoff = MIN_BACKOFF

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from jmsish.cli.workers.child import run_child
-from jmsish.cli.workers.reports import Activity, Failure, Metrics, Pipe, Request, Status
+from jmsish.cli.workers.reports import Activity, Metrics, Pipe, ProcessFailure, Request, Status
 from jmsish.cli.workers.service import Loader
 from jmsish.cli.workers.subprocesses import kill_group
 
@@ -30,7 +30,7 @@ class ChildProcess:
     def __init__(self, name: str, load: Loader, is_monitored: bool, log_level: str | None) -> None:
         self.status: Status | None = None
         """None until the process has loaded the application."""
-        self.failure: Failure | None = None
+        self.failure: ProcessFailure | None = None
         self.exit_status: int | None = None
         self._taken: Status | None = None
         self._wanted_metrics: Future[Sequence[Any]] | None = None

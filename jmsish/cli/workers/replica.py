@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from jmsish._logging import escape_controls
-from jmsish.cli.workers.isolation import close_servers
-from jmsish.cli.workers.lifecycle import Action, Exit, RestartPolicy, Verdict, Watchdog
+from jmsish.cli.workers.environment import close_servers
+from jmsish.cli.workers.lifecycle import Exit, Remedy, RestartPolicy, Verdict, Watchdog
 from jmsish.cli.workers.process import ChildProcess
-from jmsish.cli.workers.reports import Cause, Failure
+from jmsish.cli.workers.reports import ExitCause, ProcessFailure
 from jmsish.cli.workers.totals import NOT_STARTED, Health, add_totals, as_silent, as_stopped
 
 _log = logging.getLogger("jmsish.app")
@@ -31,7 +31,7 @@ class Replica:
     def __init__(self, number: int, spawn: Callable[[str], ChildProcess]) -> None:
         self.number = number
         self.restarts = 0
-        self.failure: Failure | None = None
+        self.failure: ProcessFailure | None = None
         """Why the command must fail."""
         self._spawn = spawn
         self._state = _State(None, ())
@@ -77,7 +77,7 @@ class Replica:
         if end.failure is not None:
             self.failure = _print_traceback(end.failure)
         elif end.status and end.has_loaded:  # before that, a process has no work to lose
-            self.failure = Failure(f"process {self.number} (PID {process.pid}) {end.describe()} while stopping")
+            self.failure = ProcessFailure(f"process {self.number} (PID {process.pid}) {end.describe()} while stopping")
 
     def kill(self) -> None:
         if self.process is not None:
@@ -106,10 +106,10 @@ class Replica:
         verdict = self._watchdog.check(process.take_status(), process.activity, now)
         if verdict is None:
             return
-        if verdict.action is Action.KILL:
+        if verdict.remedy is Remedy.KILL:
             self._log_and_kill(process, verdict)
             return
-        if verdict.action is Action.STOP:
+        if verdict.remedy is Remedy.STOP:
             process.request_stop()
         _log.warning("process %d (PID %d) %s", self.number, process.pid, verdict.reason)
 
@@ -131,12 +131,12 @@ class Replica:
 
     def _replace(self, pid: int, end: Exit, now: float) -> None:
         if end.failure is not None:
-            if end.failure.cause is Cause.PORT_IN_USE and close_servers():
+            if end.failure.cause is ExitCause.PORT_IN_USE and close_servers():
                 _log.info("closed the application's server in the supervisor, so that a process can have its port")
                 return
             _print_traceback(end.failure)
         decision = self._policy.decide(end)
-        if isinstance(decision, Failure):
+        if isinstance(decision, ProcessFailure):
             self.failure = decision
         else:
             level = logging.INFO if end.is_clean else logging.ERROR
@@ -148,6 +148,6 @@ class Replica:
         self._start_at = now + delay
 
 
-def _print_traceback(failure: Failure) -> Failure:
+def _print_traceback(failure: ProcessFailure) -> ProcessFailure:
     print(failure.traceback, end="", file=sys.stderr, flush=True)
     return failure

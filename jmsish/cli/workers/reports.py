@@ -63,7 +63,7 @@ class Metrics(NamedTuple):
     families: Sequence[Any]
 
 
-class Cause(Enum):
+class ExitCause(Enum):
     USAGE = auto()
     CONFIGURATION = auto()
     PORT_IN_USE = auto()
@@ -71,9 +71,9 @@ class Cause(Enum):
     """May be due to an outage."""
 
 
-class Failure(NamedTuple):
+class ProcessFailure(NamedTuple):
     """Why the process ends."""
 
     text: str
-    cause: Cause = Cause.OTHER
+    cause: ExitCause = ExitCause.OTHER
     traceback: str = ""

@@ -12,7 +12,7 @@ _REFUSAL = "--processes cannot be above 1"
 
 
 def list_destinations(worker: jmsish.Worker) -> list[jmsish.Destination]:
-    return list(dict.fromkeys(group.source.destination for group in worker._group_listeners()))
+    return list(dict.fromkeys(dispatcher.source.destination for dispatcher in worker._create_dispatchers()))
 
 
 def select_listeners(worker: jmsish.Worker, names: Sequence[str]) -> None:
@@ -39,10 +39,11 @@ def check_divisible(worker: jmsish.Worker, relays: Sequence[object]) -> None:
             )
     if any(broker.scheme == "vm" for broker in worker._settings.target.alternatives):
         raise UsageError(f"{_REFUSAL} with a vm:// URL, which reaches a broker only in the same process: use amqp://")
-    for group in worker._group_listeners():
-        if group.source.destination.is_topic and not group.source.shared:
+    for dispatcher in worker._create_dispatchers():
+        source = dispatcher.source
+        if source.destination.is_topic and not source.shared:
             raise UsageError(
-                f"{_REFUSAL}, because {next(iter(group.routes.values())).name} would get each message of "
-                f"{group.source.destination} in every process: pass subscription=NAME and shared=True, or leave the "
+                f"{_REFUSAL}, because {next(iter(dispatcher.listeners.values())).name} would get each message of "
+                f"{source.destination} in every process: pass subscription=NAME and shared=True, or leave the "
                 "topic out with --only"
             )

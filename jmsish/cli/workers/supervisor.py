@@ -12,10 +12,10 @@ from typing import Any
 from jmsish.app.signals import StopSignals, stop_on_hangup
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.http import announce
-from jmsish.cli.workers.isolation import limit_exit, pass_on_settings_importer, pass_on_streams, refuse_green_threads
+from jmsish.cli.workers.environment import limit_exit, pass_on_settings_importer, pass_on_streams, refuse_green_threads
 from jmsish.cli.workers.process import ChildProcess
 from jmsish.cli.workers.replica import Replica
-from jmsish.cli.workers.reports import Cause
+from jmsish.cli.workers.reports import ExitCause
 from jmsish.cli.workers.service import Loader
 from jmsish.cli.workers.supervisor_signals import SupervisorSignals
 from jmsish.cli.workers.totals import Health
@@ -87,7 +87,7 @@ class Supervisor:
             for each in replicas:
                 each.kill()
         for failure in filter(None, failures + [each.failure for each in replicas]):
-            raise (UsageError if failure.cause is Cause.USAGE else CommandError)(failure.text)
+            raise (UsageError if failure.cause is ExitCause.USAGE else CommandError)(failure.text)
 
     # For the threads of the HTTP server
 

@@ -29,8 +29,8 @@ def include_subscription(worker, number):
 
 @pytest.mark.parametrize("register", [register_queue, register_type, include_subscription])
 def test_work_is_linear(register, monkeypatch):
-    checked, route = [], routing.Route
-    monkeypatch.setattr(routing, "Route", lambda *arguments: checked.append(1) or route(*arguments))
+    checked, create = [], routing.Listener
+    monkeypatch.setattr(routing, "Listener", lambda *arguments: checked.append(1) or create(*arguments))
     worker = jmsish.Worker(URL)
     for number in range(100):
         register(worker, number)
@@ -60,7 +60,7 @@ def test_conflicts_are_those_that_a_check_of_all_listeners_finds():
         for _ in range(15):
             (destination, options), new = choose_listener(rng), jmsish.Listeners()
             new.listener(destination, **options)(handle)
-            expected = is_refused(worker._group, [*worker._all_listeners(), *new._all_listeners()])
+            expected = is_refused(worker._combine, [*worker._all_listeners(), *new._all_listeners()])
             if rng.random() < 0.5:
                 assert is_refused(worker.include, new) == expected
             else:

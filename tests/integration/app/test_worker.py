@@ -212,7 +212,7 @@ def test_batch_is_one_transaction(worker, jms, broker):
     take(broker.url, "replies", 0)
 
 
-def test_backlog_is_shared_between_slots_and_workers(app, jms, broker):
+def test_backlog_is_shared_between_units_and_workers(app, jms, broker):
     busy, release = [], threading.Event()
     first, second = app.Worker(broker.url), app.Worker(broker.url)
 

@@ -90,13 +90,13 @@ def test_finished_messages_are_committed_despite_trouble(app, broker, profile, t
 
 def test_order_is_kept_if_the_commit_beside_a_slow_handler_fails(worker, broker):
     broker.declare_queue("out", max_messages=24, overflow="reject")
-    slots = []
+    units = []
 
     @worker.listener("in", batch_size="auto", backoff=0)
     def handle(body: str, context):
         if body == "25":
-            slots.extend(worker._supervisor.slots)
-            wait_for(lambda: len(slots[0]._jobs) == 1 or slots[0]._early_commit_done.is_set())
+            units.extend(worker._supervisor.units)
+            wait_for(lambda: len(units[0]._jobs) == 1 or units[0]._early_commit_done.is_set())
         context.send("out" if body != "25" else "last", body)
         context.send("order", body)
 
@@ -113,7 +113,7 @@ def test_prefetch_stays_small_without_a_backlog(worker, jms):
         for number in range(1, 9):
             jms.send("in", "a")
             wait_for(lambda number=number: worker.health.processed == number)
-        assert worker._supervisor.slots[0]._batch.prefetch <= 2
+        assert worker._supervisor.units[0]._batch.prefetch <= 2
 
 
 @with_and_without_transactions
@@ -123,7 +123,7 @@ def test_client_forgets_committed_deliveries(app, broker, profile):
     fill(broker, 50)
     with worker:
         wait_for(lambda: worker.health.processed == 50)
-        consumer = worker._supervisor.slots[0]._session.consumer._core
+        consumer = worker._supervisor.units[0]._session.consumer._core
         wait_for(lambda: not consumer.session.engine_session.incoming)
         assert consumer.unsettled == 0
 
@@ -161,7 +161,7 @@ def test_batch_stays_within_the_transaction_limit_of_service_bus(broker, monkeyp
 
     @worker.listener("in", batch_size="auto")
     def handle(body: str, context):
-        sizes.append(3 * len(worker._supervisor.slots[0]._session._sent))
+        sizes.append(3 * len(worker._supervisor.units[0]._session._sent))
         for _ in range(2):
             context.send("out", body)
 

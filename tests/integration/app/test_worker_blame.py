@@ -39,7 +39,7 @@ def quorum():
 @pytest.fixture(autouse=True)
 def reconnect_at_once(monkeypatch):
     for api in ("sync", "aio"):
-        monkeypatch.setattr(f"jmsish.{api}.worker_slot._MIN_RECOVERY_DELAY", 0.005)
+        monkeypatch.setattr(f"jmsish.{api}.worker.unit._MIN_RECOVERY_DELAY", 0.005)
 
 
 class TestWithTransactions(BlameScenarios):
@@ -287,7 +287,7 @@ def test_message_that_is_refused_at_every_commit_pauses_until_max_pause(app, cla
 
 def test_blocked_destinations_do_not_hold_up_the_first_send_to_another(app, quorum, monkeypatch):
     for api in ("sync", "aio"):
-        monkeypatch.setattr(f"jmsish.{api}.worker_sender._TRIAL_SECONDS", 0.05)
+        monkeypatch.setattr(f"jmsish.{api}.worker.sender._TRIAL_SECONDS", 0.05)
     full = [quorum.broker.declare_queue(f"full{n}", max_messages=1, overflow="block") for n in range(4)]
     worker = app.Worker(quorum.url, timeout=10 * TIMEOUT)
     quorum.listen(worker, concurrency=8)(lambda message, context: context.send(message.body, "x"))
@@ -416,7 +416,7 @@ def test_batch_is_committed_before_a_suspect_in_it_is_handled(site, app):
     def handle(body: str, context):
         committed_before[body] = worker.health.processed
         if body == "urgent":
-            wait_for(lambda: worker._supervisor.slots[0]._receiver.has_backlog)
+            wait_for(lambda: worker._supervisor.units[0]._receiver.has_backlog)
 
     site.send("suspect")
     fail_deliveries(site, 2)

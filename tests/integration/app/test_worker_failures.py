@@ -486,8 +486,8 @@ def test_message_that_the_broker_has_taken_back_sends_no_output(app, jms, broker
         calls.append(body)
         context.send("out", f"call {len(calls)}")
         if len(calls) == 1:  # what RabbitMQ 4.3 does at its consumer timeout
-            (slot,) = getattr(worker, "_target", worker)._supervisor.slots
-            slot._jobs[0].delivery.remote_state = RELEASED
+            (unit,) = getattr(worker, "_target", worker)._supervisor.units
+            unit._jobs[0].delivery.remote_state = RELEASED
 
     jms.send("in", "a")
     run_until(worker, processed=1)

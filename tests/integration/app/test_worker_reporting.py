@@ -182,12 +182,12 @@ def test_start_raises_when_the_process_is_out_of_threads(broker, monkeypatch):
     worker, start = jmsish.Worker(broker.url), threading.Thread.start
     worker.listener("in", concurrency=3)(lambda message: None)
 
-    def start_two_slots(thread):
+    def start_two_units(thread):
         if thread.name.endswith("<lambda> 2"):
             raise RuntimeError("can't start new thread")
         start(thread)
 
-    monkeypatch.setattr(threading.Thread, "start", start_two_slots)
+    monkeypatch.setattr(threading.Thread, "start", start_two_units)
     with pytest.raises(RuntimeError, match="can't start new thread"):
         worker.start()
     assert not worker.health.alive

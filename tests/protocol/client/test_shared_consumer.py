@@ -1,4 +1,4 @@
-"""The consumer that a worker's slots share without transactions, against a scripted broker."""
+"""The consumer that a worker's units share without transactions, against a scripted broker."""
 
 import pytest
 

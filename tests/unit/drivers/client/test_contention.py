@@ -95,7 +95,7 @@ def test_worker_does_not_write_while_it_holds_a_shared_producer(monkeypatch):
             broker.queue("in").wait_for_depth(0, timeout=TIMEOUT)
 
         def record(self, *arguments, **keywords):
-            if threading.current_thread().name == worker._supervisor.slots[0].name:
+            if threading.current_thread().name == worker._supervisor.units[0].name:
                 was_locked.append(target.lock._lock.locked())
             flush(self, *arguments, **keywords)
 

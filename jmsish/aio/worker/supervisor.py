@@ -1,4 +1,4 @@
-"""Starts, watches and stops the slots of a running worker."""
+"""Starts, watches and stops the units of a running worker."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from jmsish._api.deadline import Deadline
 from jmsish.aio.concurrency import Event, Semaphore, Task
 from jmsish.aio.connection import Connection
 from jmsish.aio.pool import SharedConnection
-from jmsish.aio.worker_isolation import IsolationLock
-from jmsish.aio.worker_receiver import Subscriber
-from jmsish.aio.worker_sender import SharedSender
-from jmsish.aio.worker_slot import SLOW_HANDLER_SECONDS, Observer, Slot
-from jmsish.aio.worker_subscription import warn_of_stranded_retries
-from jmsish.app.routing import ListenerGroup, Source
+from jmsish.aio.worker.isolation import IsolationLock
+from jmsish.aio.worker.receiver import Subscriber
+from jmsish.aio.worker.sender import SharedSender
+from jmsish.aio.worker.subscription import warn_of_stranded_retries
+from jmsish.aio.worker.unit import SLOW_HANDLER_SECONDS, Observer, Unit
+from jmsish.app.routing import Dispatcher, Source
 from jmsish.app.settings import ConnectionSettings
 from jmsish.errors import JMSError
 
@@ -31,11 +31,15 @@ _STOP_REPORT_SECONDS = 10.0
 _current_supervisor: ContextVar[object] = ContextVar("jmsish_supervisor", default=None)
 
 
-class SlotSupervisor:
-    """Owns the connection of a running worker, and a ``Slot`` for each unit of each listener's concurrency."""
+class UnitSupervisor:
+    """Owns the connection of a running worker, and a ``Unit`` for each unit of each listener's concurrency."""
 
     def __init__(
-        self, settings: ConnectionSettings, groups: list[ListenerGroup], observers: Sequence[Observer], has_peers: bool
+        self,
+        settings: ConnectionSettings,
+        dispatchers: list[Dispatcher],
+        observers: Sequence[Observer],
+        has_peers: bool,
     ) -> None:
         self.connection = SharedConnection(settings)
         self.ready = Event()  # set once the worker has stored this supervisor, which a handler's stop() needs
@@ -46,19 +50,23 @@ class SlotSupervisor:
         self.observers = observers
         self.isolation = IsolationLock(settings.timeout)
         self.preparation_lock = Semaphore(1)
-        self.slots: list[Slot] = []
+        self.units: list[Unit] = []
         self._tasks: list[Task] = []
         self._checks: list[Task] = []
         self._session_limit_lock = threading.Lock()
         locks: dict[Source, Semaphore] = {}
-        for group in groups:
-            for route in group.routes.values():
-                route.announce_start()
-            subscriber = Subscriber(group, group.source, locks.setdefault(group.source, Semaphore(1)), has_peers)
-            self.slots += [Slot(self, subscriber, index) for index in range(group.flow.concurrency)]
-            if group.retry_queue is not None and group.retry_queue != group.source.destination:
-                self.slots.append(Slot(self, Subscriber(group, Source(group.retry_queue), Semaphore(1), False), 0))
-        self._watched = [slot for slot in self.slots if _needs_watching(slot.subscriber.group)]
+        for dispatcher in dispatchers:
+            for listener in dispatcher.listeners.values():
+                listener.announce_start()
+            subscriber = Subscriber(
+                dispatcher, dispatcher.source, locks.setdefault(dispatcher.source, Semaphore(1)), has_peers
+            )
+            self.units += [Unit(self, subscriber, index) for index in range(dispatcher.flow.concurrency)]
+            if dispatcher.retry_queue is not None and dispatcher.retry_queue != dispatcher.source.destination:
+                self.units.append(
+                    Unit(self, Subscriber(dispatcher, Source(dispatcher.retry_queue), Semaphore(1), False), 0)
+                )
+        self._watched = [unit for unit in self.units if _needs_watching(unit.subscriber.dispatcher)]
         self.task = Task(self._run, "jmsish worker")
 
     @property
@@ -68,60 +76,60 @@ class SlotSupervisor:
 
     def describe_wait(self) -> str:
         """Say what keeps the worker from stopping."""
-        jobs = [state.running or state.jobs[0] for slot in self.slots if (state := slot.state()).jobs]
-        return "waiting for " + (", ".join(f"{job.route.name} on {job}" for job in jobs) or "the broker")
+        jobs = [state.running or state.jobs[0] for unit in self.units if (state := unit.state()).jobs]
+        return "waiting for " + (", ".join(f"{job.listener.name} on {job}" for job in jobs) or "the broker")
 
-    # For the slots
+    # For the units
 
-    def add_retry_slot(self, subscriber: Subscriber, index: int) -> None:
-        """Start another slot for a retry queue. These come on demand, since each may cost a thread and a session."""
-        slot = Slot(self, subscriber, index)
-        with suppress(RuntimeError):  # without a thread, the retries share the slots that they have
-            self._start(slot)
-            self.slots.append(slot)
-            self._watched += [slot] * _needs_watching(subscriber.group)
+    def add_retry_unit(self, subscriber: Subscriber, index: int) -> None:
+        """Start another unit for a retry queue. These come on demand, since each may cost a thread and a session."""
+        unit = Unit(self, subscriber, index)
+        with suppress(RuntimeError):  # without a thread, the retries share the units that they have
+            self._start(unit)
+            self.units.append(unit)
+            self._watched += [unit] * _needs_watching(subscriber.dispatcher)
 
     def fit_into_session_limit(self, connection: Connection) -> None:
-        """Retire the transacted slots for which the broker has no session. Every source keeps one."""
-        if not any(slot.transacted for slot in self.slots):  # the slots of a source share one session anyway
+        """Retire the transacted units for which the broker has no session. Every source keeps one."""
+        if not any(unit.transacted for unit in self.units):  # the units of a source share one session anyway
             return
         engine = connection._core.engine
         # The client has sessions of its own, and one must stay free for replies.
         available = engine.session_limit - (len(engine.sessions) - len(connection._core.sessions)) - 1
         with self._session_limit_lock:
-            slots = [slot for slot in self.slots if not slot.is_retired]
-            slots.sort(key=lambda slot: (slot.index > 0, slot.subscriber.reads_retries, slot.index))
-            surplus = [slot for slot in slots[max(available, 0) :] if slot.index > 0]
-            for slot in surplus:
-                slot.is_retired = True
-        for slot in surplus:
-            slot.interrupt()
+            units = [unit for unit in self.units if not unit.is_retired]
+            units.sort(key=lambda unit: (unit.index > 0, unit.subscriber.reads_retries, unit.index))
+            surplus = [unit for unit in units[max(available, 0) :] if unit.index > 0]
+            for unit in surplus:
+                unit.is_retired = True
+        for unit in surplus:
+            unit.interrupt()
         if surplus:
             _log.warning(
                 "the broker's limit is %d sessions, so only %d of %d units of concurrency run: lower the concurrency, "
                 "run several workers, or raise the broker's limit",
-                *(engine.session_limit, len(slots) - len(surplus), len(slots)),
+                *(engine.session_limit, len(units) - len(surplus), len(units)),
             )
 
     def check_retry_queue(self, subscriber: Subscriber, connection: Connection) -> None:
         """Look for retries that no listener reads. That is done aside, because a broker in alarm does not answer."""
-        group = subscriber.group
-        if group.source.subscription is not None and group.retry_queue is None:
-            check = partial(warn_of_stranded_retries, connection, group.default_route)
+        dispatcher = subscriber.dispatcher
+        if dispatcher.source.subscription is not None and dispatcher.retry_queue is None:
+            check = partial(warn_of_stranded_retries, connection, dispatcher.default_listener)
             with suppress(RuntimeError):
                 self._checks.append(Task(check, "jmsish retry queue check"))
 
     # Running
 
-    def _start(self, slot: Slot) -> None:
-        self._tasks.append(Task(partial(self._run_slot, slot), slot.name))
+    def _start(self, unit: Unit) -> None:
+        self._tasks.append(Task(partial(self._run_unit, unit), unit.name))
 
     async def _run(self) -> None:
         try:
             await self.ready.wait()
             try:
-                for slot in self.slots[:]:
-                    self._start(slot)
+                for unit in self.units[:]:
+                    self._start(unit)
                 while not await self.stopping.wait(SLOW_HANDLER_SECONDS if self._watched else None):
                     self._watch()
             except Exception as error:  # the process is out of threads, for example
@@ -129,15 +137,15 @@ class SlotSupervisor:
             _log.info("stopping")
             if not self.connection.is_connected:  # nothing can be committed, so do not wait for a reconnect
                 await self.connection.close()
-            for slot in self.slots:
-                slot.interrupt()
+            for unit in self.units:
+                unit.interrupt()
             await self._join()
         finally:
             self.stopping.set()
-            for slot in self.slots:
-                slot.started.set()
+            for unit in self.units:
+                unit.started.set()
             connection = self.connection._connection
-            if connection is not None and any(slot.close_timed_out for slot in self.slots):
+            if connection is not None and any(unit.close_timed_out for unit in self.units):
                 with suppress(JMSError):  # the broker has had its close_timeout
                     await connection._close(Deadline(connection._core, 0.0))
             await self.connection.close()
@@ -146,35 +154,35 @@ class SlotSupervisor:
 
     async def _join(self) -> None:
         report_at = monotonic()
-        for task in self._tasks:  # a slot that is still running may add another
+        for task in self._tasks:  # a unit that is still running may add another
             await task.join(SLOW_HANDLER_SECONDS)
             while not task.done():
-                if monotonic() >= report_at and any(slot.state().jobs for slot in self.slots):
+                if monotonic() >= report_at and any(unit.state().jobs for unit in self.units):
                     report_at = monotonic() + _STOP_REPORT_SECONDS
                     _log.warning("stopping: %s", self.describe_wait())
                 self._watch()
                 await task.join(SLOW_HANDLER_SECONDS)
 
     def _watch(self) -> None:
-        for slot in self._watched:
-            if finished := slot.watch():
+        for unit in self._watched:
+            if finished := unit.watch():
                 try:
-                    Task(partial(self._commit_early, slot, finished), f"{slot.name} commit")
-                except RuntimeError:  # without a thread, the slot commits when its handler returns
+                    Task(partial(self._commit_early, unit, finished), f"{unit.name} commit")
+                except RuntimeError:  # without a thread, the unit commits when its handler returns
                     finished.set()
 
-    async def _commit_early(self, slot: Slot, finished: Event) -> None:
+    async def _commit_early(self, unit: Unit, finished: Event) -> None:
         _current_supervisor.set(self)  # an observer may call stop()
-        await slot.commit_early(finished)
+        await unit.commit_early(finished)
 
-    async def _run_slot(self, slot: Slot) -> None:
+    async def _run_unit(self, unit: Unit) -> None:
         _current_supervisor.set(self)
         try:
-            await slot.run()
+            await unit.run()
         except BaseException as error:
             self._fail(error)
         finally:
-            slot.started.set()
+            unit.started.set()
 
     def _fail(self, error: BaseException) -> None:
         if not self.has_failed:
@@ -183,7 +191,7 @@ class SlotSupervisor:
         self.stopping.set()
 
 
-def _needs_watching(group: ListenerGroup) -> bool:
+def _needs_watching(dispatcher: Dispatcher) -> bool:
     """Return whether a call can become overdue, wait for the inbox's database, or hold up an automatic batch."""
-    listeners = [route.settings for route in group.routes.values()]
-    return group.flow.batch_size == "auto" or any(each.time_limit or each.middleware for each in listeners)
+    listeners = [listener.settings for listener in dispatcher.listeners.values()]
+    return dispatcher.flow.batch_size == "auto" or any(each.time_limit or each.middleware for each in listeners)

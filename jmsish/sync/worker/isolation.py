@@ -1,3 +1,4 @@
+# Generated from jmsish/aio/worker/isolation.py by python -m tests.support.generate_sync. Do not edit.
 """Keeps a worker from holding two suspects at once, since a crash would count against both."""
 
 from __future__ import annotations
@@ -6,13 +7,13 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from time import monotonic
 
-from jmsish.aio.concurrency import Semaphore
+from jmsish.sync.concurrency import Semaphore
 
 _CHECK_SECONDS = 0.5
 
 
 class IsolationLock:
-    """The right to ask for a suspect and to handle it, for the slots of all listeners.
+    """The right to ask for a suspect and to handle it, for the units of all listeners.
 
     Args:
         timeout: Seconds after which a holder that is paused or hung no longer delays the others.
@@ -22,14 +23,14 @@ class IsolationLock:
         self._timeout = timeout
         self._lock = Semaphore(1)
 
-    async def try_acquire(self, scope: ExitStack) -> bool:
+    def try_acquire(self, scope: ExitStack) -> bool:
         """Take the lock until ``scope`` ends, if it is free."""
-        return await self._acquire(self._lock, scope, 0)
+        return self._acquire(self._lock, scope, 0)
 
-    async def acquire(self, scope: ExitStack, check: Callable[[], None]) -> None:
+    def acquire(self, scope: ExitStack, check: Callable[[], None]) -> None:
         """Take the lock until ``scope`` ends, or go on without it after the timeout. ``check`` can raise to give up."""
         lock, deadline = self._lock, monotonic() + self._timeout
-        while not await self._acquire(lock, scope, min(self._timeout, _CHECK_SECONDS)):
+        while not self._acquire(lock, scope, min(self._timeout, _CHECK_SECONDS)):
             check()
             if monotonic() >= deadline:
                 if lock is self._lock:
@@ -38,7 +39,7 @@ class IsolationLock:
         check()
 
     @staticmethod
-    async def _acquire(lock: Semaphore, scope: ExitStack, timeout: float) -> bool:
-        if is_acquired := await lock.acquire(timeout):
+    def _acquire(lock: Semaphore, scope: ExitStack, timeout: float) -> bool:
+        if is_acquired := lock.acquire(timeout):
             scope.callback(lock.release)
         return is_acquired

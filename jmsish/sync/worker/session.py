@@ -1,7 +1,8 @@
-"""Sends the output of a slot's messages, and commits both.
+# Generated from jmsish/aio/worker/session.py by python -m tests.support.generate_sync. Do not edit.
+"""Sends the output of a unit's messages, and commits both.
 
 A received message is only *held* until the broker has accepted its sends (see ``jmsish.client.held``). A failed send or
-commit therefore discards the sends and nothing else, and the slot can repeat them without calling the handler again.
+commit therefore discards the sends and nothing else, and the unit can repeat them without calling the handler again.
 """
 
 from __future__ import annotations
@@ -12,10 +13,6 @@ from concurrent.futures import Future
 from time import monotonic
 from typing import Any
 
-from jmsish.aio.concurrency import Event
-from jmsish.aio.pool import CachingSession
-from jmsish.aio.worker_receiver import Abandoned, Receiver
-from jmsish.aio.worker_sender import SharedSender, start_send
 from jmsish.app.context import OutgoingMessage
 from jmsish.app.job import Job
 from jmsish.app.listener_state import ListenerState
@@ -26,6 +23,10 @@ from jmsish.client.vendors.subscription_lookup import may_name_subscription
 from jmsish.destination import Destination
 from jmsish.errors import JMSError, OperationTimeoutError, TransactionRolledBackError, UnsupportedFeatureError
 from jmsish.modes import DeliveryMode
+from jmsish.sync.concurrency import Event
+from jmsish.sync.pool import CachingSession
+from jmsish.sync.worker.receiver import Abandoned, Receiver
+from jmsish.sync.worker.sender import SharedSender, start_send
 
 _STOP_POLL_SECONDS = 0.6  # the asyncio driver needs no timer for a wait this long that ends early
 _BATCH_PATIENCE_SECONDS = 2.0  # giving up on a batch costs only a repeat of its sends
@@ -40,7 +41,7 @@ class CommitRefused(Abandoned):
 
 
 class WorkerSession:
-    """A slot's transaction, or what stands in for it, from one subscription until it fails or the worker stops.
+    """A unit's transaction, or what stands in for it, from one subscription until it fails or the worker stops.
 
     Args:
         receiver: Where the messages come from. If its session is transacted, the sends use it too.
@@ -78,22 +79,22 @@ class WorkerSession:
         self._pending: list[tuple[Job, OutgoingMessage, Future[Any]]] = []
         self._is_presettled = self._must_roll_back = self._is_abandoned = False
 
-    async def declare_target(self, destination: Destination) -> None:
+    def declare_target(self, destination: Destination) -> None:
         """Apply the ``declare`` option before it is needed. RabbitMQ can lose a queue in its first second."""
         if self.core.declarer is not None:
-            await self._driver.run(self.core.declare(lambda declarer: declarer.prepare_target(destination)))
+            self._driver.run(self.core.declare(lambda declarer: declarer.prepare_target(destination)))
 
-    async def check_requeue(self, queue: Destination, delays: Sequence[float]) -> None:
+    def check_requeue(self, queue: Destination, delays: Sequence[float]) -> None:
         """Raise ``UnsupportedFeatureError`` unless the broker takes delayed copies for the queue."""
         try:
             if self.core.declarer is not None:
-                await self._driver.run(self.core.declare(lambda declarer: declarer.prepare_retries(queue, delays)))
+                self._driver.run(self.core.declare(lambda declarer: declarer.prepare_retries(queue, delays)))
                 return
             if (refusal := vendor_of(self.core.profile).requeue_refusal) is not None:
                 raise UnsupportedFeatureError(refusal)
-            if await self._driver.run(may_name_subscription(self.core, queue)):
+            if self._driver.run(may_name_subscription(self.core, queue)):
                 raise UnsupportedFeatureError("its address is a topic, so Artemis would drop the copies")
-            (await self._main.producer(queue))._core.check_delay(queue)
+            (self._main.producer(queue))._core.check_delay(queue)
         except UnsupportedFeatureError as error:
             raise UnsupportedFeatureError(f"cannot requeue to {queue}: {error}; use retry='hold'") from error
 
@@ -109,7 +110,7 @@ class WorkerSession:
         limit = self._max_messages
         return limit is None or not self._sent or sum(1 + len(each.unsent) for each in (*self._sent, job)) <= limit
 
-    async def send(self, job: Job, *, pipelined: bool, careful: bool) -> None:
+    def send(self, job: Job, *, pipelined: bool, careful: bool) -> None:
         """Start a job's sends. Whether or not this raises, ``commit`` must follow.
 
         Args:
@@ -129,17 +130,17 @@ class WorkerSession:
             for send in tuple(job.unsent):
                 try:
                     if controller is None:
-                        outcome = await self._start_directly(job, send)
+                        outcome = self._start_directly(job, send)
                     else:
-                        producer = await self._main.producer(send.destination)
-                        outcome = await start_send(producer, send, not controller.presettles)
+                        producer = self._main.producer(send.destination)
+                        outcome = start_send(producer, send, not controller.presettles)
                 except Exception as error:
                     if not self._drop_unwanted(job, send, error):
                         raise
                     continue
                 if outcome is not None:
                     self._pending.append((job, send, outcome))
-                    if controller is None and not pipelined and (failure := await self._confirm()):
+                    if controller is None and not pipelined and (failure := self._confirm()):
                         raise failure
         except Exception as error:
             self._must_roll_back = True
@@ -148,49 +149,49 @@ class WorkerSession:
             raise
         self._sent.append(job)
 
-    async def _start_directly(self, job: Job, send: OutgoingMessage) -> Future[Any] | None:
+    def _start_directly(self, job: Job, send: OutgoingMessage) -> Future[Any] | None:
         """Start a send outside a transaction. Return its outcome, or None if it is already confirmed."""
         if job.removal is None:  # a copy has its own delivery mode
             send.options["delivery_mode"] = DeliveryMode.PERSISTENT
         try:
-            return await self._sender.send(send)
+            return self._sender.send(send)
         except JMSError as error:
             if not self._has_ended_session(error):
                 raise
-        if (failure := await self._send_alone(job, send)) is not None:
+        if (failure := self._send_alone(job, send)) is not None:
             raise failure
         job.finish_send(send)
         return None
 
     def _has_ended_session(self, error: Exception | None) -> bool:
-        """Return whether an error concerns the shared session, so that any slot's send may have caused it."""
+        """Return whether an error concerns the shared session, so that any unit's send may have caused it."""
         return self._controller is None and isinstance(error, JMSError) and error.scope == "session"
 
-    async def _send_alone(self, job: Job, send: OutgoingMessage) -> Exception | None:
+    def _send_alone(self, job: Job, send: OutgoingMessage) -> Exception | None:
         """Repeat a send on a session of its own, and return its error."""
         try:
-            spare = await self._sender.spare_sessions.acquire()
+            spare = self._sender.spare_sessions.acquire()
             try:
-                outcome = await start_send(await spare.producer(send.destination), send)
+                outcome = start_send(spare.producer(send.destination), send)
                 assert outcome is not None
-                await self._wait_for(job, send, outcome, is_batch=False)
+                self._wait_for(job, send, outcome, is_batch=False)
                 return self._read_outcome(send, outcome)
             finally:
                 self._sender.spare_sessions.release(spare)
         except JMSError as error:
             return error
 
-    async def send_reply(self, job: Job, reply: OutgoingMessage) -> None:
+    def send_reply(self, job: Job, reply: OutgoingMessage) -> None:
         """Send a reply outside the transaction. A requester that has gone is no failure."""
         error: Exception | None
         for _ in range(2):
             try:
-                outcome = await self._sender.send(reply)
-                await self._wait_briefly(outcome, self._timeout)
+                outcome = self._sender.send(reply)
+                self._wait_briefly(outcome, self._timeout)
                 error = self._read_outcome(reply, outcome)
             except (JMSError, ValueError) as failure:
                 error = failure
-            if getattr(error, "scope", None) != "session":  # otherwise another slot's send may have caused it
+            if getattr(error, "scope", None) != "session":  # otherwise another unit's send may have caused it
                 break
         if error is not None:
             _log_lost_reply(job, reply, error)
@@ -199,7 +200,7 @@ class WorkerSession:
         """Drop a failed send, and return True, if no one is there to want it. A dead letter is always wanted."""
         if send is job.backup:  # the application has not asked for it, so it must not hold up the listener
             text = "cannot keep a copy of %s in %s, so it is lost if %s has no subscriber: %s"
-            job.log(logging.WARNING, text, job, send.destination, job.route.settings.dead_letter, error)
+            job.log(logging.WARNING, text, job, send.destination, job.listener.settings.dead_letter, error)
             job.finish_send(send)
             return True
         if job.removal is not None or not is_unwanted(job.message, send.destination, error):
@@ -209,17 +210,17 @@ class WorkerSession:
             _log_lost_reply(job, send, error)
         return True
 
-    async def _confirm(self, is_batch: bool = False) -> Exception | None:
+    def _confirm(self, is_batch: bool = False) -> Exception | None:
         """Wait for the pending sends, and return the first error. Without a transaction, a confirmed send is done."""
         pending, self._pending = self._pending, []
         first: Exception | None = None
         has_given_up = False
         for job, send, outcome in pending:
             if not outcome.done() and not has_given_up:
-                has_given_up = not await self._wait_for(job, send, outcome, is_batch)
+                has_given_up = not self._wait_for(job, send, outcome, is_batch)
             error = self._read_outcome(send, outcome)
             if error is not None and self._has_ended_session(error) and self._held.holds(job.delivery):
-                error = await self._send_alone(job, send)
+                error = self._send_alone(job, send)
             if error is not None:
                 self._must_roll_back = True
                 if not self._drop_unwanted(job, send, error):
@@ -238,12 +239,12 @@ class WorkerSession:
         except JMSError as error:
             return error
 
-    async def _wait_for(self, job: Job, send: OutgoingMessage, outcome: Future[Any], is_batch: bool) -> bool:
+    def _wait_for(self, job: Job, send: OutgoingMessage, outcome: Future[Any], is_batch: bool) -> bool:
         """Wait for as long as the connection lives, because a second copy would arrive too. Return False to give up."""
         patience = min(self._timeout, _BATCH_PATIENCE_SECONDS) if is_batch else self._timeout
         blocked_at = monotonic() + patience
         while True:
-            await self._wait_briefly(outcome, min(patience, _STOP_POLL_SECONDS))
+            self._wait_briefly(outcome, min(patience, _STOP_POLL_SECONDS))
             if outcome.done():
                 return True
             if monotonic() >= blocked_at:
@@ -258,9 +259,9 @@ class WorkerSession:
                 self._is_abandoned = True
                 return False
 
-    async def _wait_briefly(self, outcome: Future[Any], seconds: float) -> None:
+    def _wait_briefly(self, outcome: Future[Any], seconds: float) -> None:
         try:
-            await self._driver.wait(outcome, self._driver.time() + seconds)
+            self._driver.wait(outcome, self._driver.time() + seconds)
         except OperationTimeoutError:
             pass
         except JMSError:
@@ -272,7 +273,7 @@ class WorkerSession:
 
     # Committing
 
-    async def commit(self, requests_next: bool = False) -> Exception | None:
+    def commit(self, requests_next: bool = False) -> Exception | None:
         """Commit or acknowledge the jobs whose sends succeed, and mark them. In a transaction, that is all or none.
 
         Return the error if it is certain to belong to a job, which is so only if that job was sent alone.
@@ -283,26 +284,26 @@ class WorkerSession:
         # A job whose last send raised is not in _sent, but its earlier sends may be pending.
         is_alone = len(self._sent) == 1 and (not self._pending or self._pending[-1][0] is self._sent[0])
         is_batch = self._controller is not None and bool(self._sent) and not is_alone
-        error = await self._confirm(is_batch) if self._pending else None
+        error = self._confirm(is_batch) if self._pending else None
         jobs, self._sent = self._sent, []
         must_roll_back, self._must_roll_back = self._must_roll_back, False
         if self._controller is None:
-            if (jobs := [job for job in jobs if not job.unsent]) and await self._receiver.acknowledge(jobs):
+            if (jobs := [job for job in jobs if not job.unsent]) and self._receiver.acknowledge(jobs):
                 for job in jobs:
                     job.record_commit(is_confirmed=False)
         elif must_roll_back:
             if not self._is_abandoned:
-                await self._main.session.rollback()
+                self._main.session.rollback()
         elif jobs:
             if requests_next:
                 self._receiver.request_one()
-            error = await self._commit_transaction(jobs)
+            error = self._commit_transaction(jobs)
         if self._is_presettled:
             assert self._controller is not None
             self._controller.presettles, self._is_presettled = True, False
         return error if is_alone else None
 
-    async def _commit_transaction(self, jobs: list[Job]) -> JMSError | None:
+    def _commit_transaction(self, jobs: list[Job]) -> JMSError | None:
         session, controller = self._main.session, self._controller
         assert controller is not None
         deliveries = [job.delivery for job in jobs]
@@ -310,15 +311,14 @@ class WorkerSession:
         if not self._driver.call(self._held.accept, deliveries):
             reason = controller.loss or controller.rollback_reason
             self.check(jobs[0])
-            await session.rollback()
-            await self._driver.run(session._core.wait_for_transaction())
+            session.rollback()
+            self._driver.run(session._core.wait_for_transaction())
             return reason if is_careful else None
         try:
             if self.core.telemetry is not None:
-                await session.commit()  # this adds the span; its checks and its wait for sends are not needed here
+                session.commit()  # this adds the span; its checks and its wait for sends are not needed here
             else:
-                # Shielding takes a task for each commit, and the end of the loop cancels both.  # asyncio only
-                await self._driver.run(session._core.commit(), cancellable=True)
+                self._driver.run(session._core.commit())
         except TransactionRolledBackError as error:
             self._driver.call(self._held.restore, deliveries)
             if self._held.holds(deliveries[0]):
@@ -332,14 +332,14 @@ class WorkerSession:
             raise
         for job in jobs:
             job.record_commit(is_confirmed=True)
-        await self._main.trim()
+        self._main.trim()
         return None
 
-    async def close(self, unfinished: Sequence[Job]) -> bool:
+    def close(self, unfinished: Sequence[Job]) -> bool:
         """Release the unfinished messages and close. Return False if the broker did not respond in time."""
         for _, _, outcome in self._pending:
             self._driver.call(self.core.abandon_send, outcome)
-        return await self._receiver.close([job.delivery for job in unfinished])
+        return self._receiver.close([job.delivery for job in unfinished])
 
 
 def _log_lost_reply(job: Job, reply: OutgoingMessage, error: Exception) -> None:

@@ -1,4 +1,4 @@
-# Generated from jmsish/aio/worker.py by python -m tests.support.generate_sync. Do not edit.
+# Generated from jmsish/aio/worker/api.py by python -m tests.support.generate_sync. Do not edit.
 """Worker: runs message handlers with transactions, retries and dead-lettering."""
 
 from __future__ import annotations
@@ -10,22 +10,22 @@ from typing import Any, TypeVar
 from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Duration, to_positive_seconds, to_timeout
-from jmsish.app.conflicts import ConflictIndex, Listener
+from jmsish.app.conflicts import ConflictIndex, Registration
 from jmsish.app.context import ListenerFacts
 from jmsish.app.default_url import create_settings, describe_url, require_url
 from jmsish.app.handlers import Handler
-from jmsish.app.health import SlotState, WorkerHealth, summarize
+from jmsish.app.health import UnitState, WorkerHealth, summarize
 from jmsish.app.listeners import Listeners
 from jmsish.app.middleware import is_async
-from jmsish.app.routing import ListenerGroup, ListenerSettings, Route, Source, find_competitors, group_listeners
+from jmsish.app.routing import Dispatcher, Listener, ListenerSettings, Source, create_dispatchers, find_competitors
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.app.signals import StopSignals
 from jmsish.client.telemetry import resolve_telemetry
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, OperationTimeoutError
 from jmsish.sync.concurrency import check_code, shield, sleep
-from jmsish.sync.worker_slot import Observer
-from jmsish.sync.worker_supervisor import SlotSupervisor
+from jmsish.sync.worker.supervisor import UnitSupervisor
+from jmsish.sync.worker.unit import Observer
 
 _log = logging.getLogger("jmsish.app")
 
@@ -60,7 +60,7 @@ class Worker(Listeners):
         self._included: list[Listeners] = []
         self._observers: list[Observer] = []
         self._conflicts = ConflictIndex()
-        self._supervisor: SlotSupervisor | None = None
+        self._supervisor: UnitSupervisor | None = None
         # Set by the worker commands, for --only and --processes.
         self._only: Collection[Destination] | None = None
         self._has_peers = False
@@ -116,14 +116,14 @@ class Worker(Listeners):
             elif items is self._included:
                 self._check_new(list(item._all_listeners()))
             elif items is self._middleware:
-                self._group_listeners()
+                self._create_dispatchers()
         except BaseException:
             items.pop()
             raise
 
-    def _check_new(self, listeners: list[Listener]) -> None:
+    def _check_new(self, listeners: list[Registration]) -> None:
         candidates = self._conflicts.find_related(listeners) + listeners
-        self._group((settings.inside(self._middleware), handler) for settings, handler in candidates)
+        self._combine((settings.inside(self._middleware), handler) for settings, handler in candidates)
         self._conflicts.add(listeners)
 
     def _all_listeners(self) -> Iterator[tuple[ListenerSettings, Handler]]:
@@ -132,20 +132,24 @@ class Worker(Listeners):
             for settings, handler in listeners._all_listeners():
                 yield settings.inside(self._middleware), handler
 
-    def _group_listeners(self) -> list[ListenerGroup]:
+    def _create_dispatchers(self) -> list[Dispatcher]:
         # Selected after grouping, so that a listener's name and inbox keys do not depend on the selection.
-        groups = self._group(self._all_listeners())
-        return [group for group in groups if self._only is None or group.source.destination in self._only]
+        dispatchers = self._combine(self._all_listeners())
+        return [
+            dispatcher
+            for dispatcher in dispatchers
+            if self._only is None or dispatcher.source.destination in self._only
+        ]
 
-    def _group(self, listeners: Iterable[Listener]) -> list[ListenerGroup]:
+    def _combine(self, listeners: Iterable[Registration]) -> list[Dispatcher]:
         settings = self._settings
         facts = ListenerFacts(self._client_id, timeout=settings.timeout, tracing=settings.target.options.tracing)
-        groups = group_listeners(listeners, facts)
-        for group in groups:
-            for route in group.routes.values():
-                check_code(f"handler {route.name}", route.pipeline.handler.is_async)
-                check_code(f"middleware of {route.name}", bool(route.pipeline.async_middleware))
-        return groups
+        dispatchers = create_dispatchers(listeners, facts)
+        for dispatcher in dispatchers:
+            for listener in dispatcher.listeners.values():
+                check_code(f"handler {listener.name}", listener.pipeline.handler.is_async)
+                check_code(f"middleware of {listener.name}", bool(listener.pipeline.async_middleware))
+        return dispatchers
 
     @property
     def _client_id(self) -> str | None:
@@ -156,13 +160,13 @@ class Worker(Listeners):
     def health(self) -> WorkerHealth:
         """The worker's current state and counters. Reading it never blocks, and is safe from any thread."""
         supervisor = self._supervisor
-        slots = [] if supervisor is None else supervisor.slots
-        states = [slot.state() for slot in slots]
-        by_route: dict[Route, list[SlotState]] = {}
+        units = [] if supervisor is None else supervisor.units
+        states = [unit.state() for unit in units]
+        by_listener: dict[Listener, list[UnitState]] = {}
         for state in states:
-            for route in state.counters:
-                by_route.setdefault(route, []).append(state)
-        listeners = tuple(summarize(route, each) for route, each in by_route.items())
+            for listener in state.counters:
+                by_listener.setdefault(listener, []).append(state)
+        listeners = tuple(summarize(listener, each) for listener, each in by_listener.items())
         connected = supervisor is not None and supervisor.connection.is_connected
         problem = next(filter(None, (state.problem for state in states)), None if connected else "reconnecting")
         if supervisor is None or supervisor.stopping.is_set():
@@ -170,7 +174,7 @@ class Worker(Listeners):
         return WorkerHealth(
             healthy=problem is None,
             connected=connected,
-            transactional=bool(slots) and all(slot.transacted for slot in slots),
+            transactional=bool(units) and all(unit.transacted for unit in units),
             processed=sum(each.processed for each in listeners),
             failures=sum(each.failures for each in listeners),
             dead_lettered=sum(each.dead_lettered for each in listeners),
@@ -212,8 +216,8 @@ class Worker(Listeners):
         """
         supervisor = self._launch()
         try:
-            for slot in supervisor.slots:
-                slot.started.wait()
+            for unit in supervisor.units:
+                unit.started.wait()
         except BaseException:
             supervisor.stopping.set()
             raise
@@ -246,22 +250,22 @@ class Worker(Listeners):
         if error is not None:
             raise error
 
-    def _launch(self) -> SlotSupervisor:
+    def _launch(self) -> UnitSupervisor:
         self._check_stopped("start")
         self._settings = _check_settings(require_url(self._settings))
-        groups = self._group_listeners()
-        if not groups:
+        dispatchers = self._create_dispatchers()
+        if not dispatchers:
             raise IllegalStateError("the worker has no listeners: register one with @worker.listener(destination)")
-        for routes in find_competitors(groups):
+        for listeners in find_competitors(dispatchers):
             _log.warning(
                 "%s compete for the messages of %s, so each gets only some: give them a type= or a selector=",
-                " and ".join(route.name for route in routes),
-                routes[0].settings.source.destination,
+                " and ".join(listener.name for listener in listeners),
+                listeners[0].settings.source.destination,
             )
         telemetry = resolve_telemetry(self._settings.target.options.tracing)
         if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
             telemetry.on_worker(self)
-        self._supervisor = SlotSupervisor(self._settings, groups, tuple(self._observers), self._has_peers)
+        self._supervisor = UnitSupervisor(self._settings, dispatchers, tuple(self._observers), self._has_peers)
         self._supervisor.ready.set()
         return self._supervisor
 

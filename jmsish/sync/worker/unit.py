@@ -1,7 +1,8 @@
-"""The receive, handle and commit loop that a worker runs for each unit of concurrency.
+# Generated from jmsish/aio/worker/unit.py by python -m tests.support.generate_sync. Do not edit.
+"""The receive, handle and commit loop that a worker runs ``concurrency`` times for each listener.
 
-Each such loop is a *slot*. It handles a batch and commits it in the hope that all goes well. Whatever is left is then
-resolved one message at a time, as ``jmsish.app.policy`` decides. A failed message stays in the slot meanwhile:
+Each such loop is a *unit*. It handles a batch and commits it in the hope that all goes well. Whatever is left is then
+resolved one message at a time, as ``jmsish.app.policy`` decides. A failed message stays in the unit meanwhile:
 returning it to the broker would count toward the broker's delivery limit, at which RabbitMQ deletes it.
 """
 
@@ -14,17 +15,9 @@ from contextlib import ExitStack, closing
 from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
-from jmsish.aio.concurrency import Event, HandlerRunner, Semaphore, call_observer
-from jmsish.aio.connection import Connection
-from jmsish.aio.pool import SharedConnection
-from jmsish.aio.worker_isolation import IsolationLock
-from jmsish.aio.worker_receiver import Abandoned, Receiver, Subscriber
-from jmsish.aio.worker_sender import SharedSender
-from jmsish.aio.worker_session import CommitRefused, WorkerSession
-from jmsish.aio.worker_subscription import BacklogAtRisk
 from jmsish.app.batching import BatchSizer
 from jmsish.app.context import ListenerContext
-from jmsish.app.health import DURATION_BOUNDS, Counters, SlotState
+from jmsish.app.health import DURATION_BOUNDS, Counters, UnitState
 from jmsish.app.job import Job
 from jmsish.app.policy import Action, summarize_error
 from jmsish.codec.conditions import PeerLimitError
@@ -37,12 +30,20 @@ from jmsish.errors import (
     UnsupportedFeatureError,
 )
 from jmsish.message import Message
+from jmsish.sync.concurrency import Event, HandlerRunner, Semaphore, call_observer
+from jmsish.sync.connection import Connection
+from jmsish.sync.pool import SharedConnection
+from jmsish.sync.worker.isolation import IsolationLock
+from jmsish.sync.worker.receiver import Abandoned, Receiver, Subscriber
+from jmsish.sync.worker.sender import SharedSender
+from jmsish.sync.worker.session import CommitRefused, WorkerSession
+from jmsish.sync.worker.subscription import BacklogAtRisk
 
 _log = logging.getLogger("jmsish.app")
 
 _MIN_RECOVERY_DELAY = 0.1
 _MAX_RECOVERY_DELAY = 5.0
-_CHECK_SECONDS = 0.5  # how often a waiting slot checks that it still has its message
+_CHECK_SECONDS = 0.5  # how often a waiting unit checks that it still has its message
 
 SLOW_HANDLER_SECONDS = 0.1
 """How long a handler may run before the finished messages of its automatic batch are committed without it."""
@@ -62,7 +63,7 @@ class _Call(NamedTuple):
 
 
 class Shared(Protocol):
-    """What all the slots of a running worker share."""
+    """What all the units of a running worker share."""
 
     connection: SharedConnection
     sender: SharedSender
@@ -70,22 +71,22 @@ class Shared(Protocol):
     observers: Sequence[Observer]
     isolation: IsolationLock
     preparation_lock: Semaphore
-    """Held to check and declare a group's dead-letter and retry queues."""
+    """Held to check and declare a dispatcher's dead-letter and retry queues."""
 
-    def add_retry_slot(self, subscriber: Subscriber, index: int) -> None: ...
+    def add_retry_unit(self, subscriber: Subscriber, index: int) -> None: ...
 
     def fit_into_session_limit(self, connection: Connection) -> None: ...
 
     def check_retry_queue(self, subscriber: Subscriber, connection: Connection) -> None: ...
 
 
-class Slot:
+class Unit:
     """Handles one message at a time, and resubscribes after a failure.
 
     Args:
         shared: The worker's state.
         subscriber: Subscribes to the listeners' source, or to the retry queue of their subscription.
-        index: The slot's number among those of the subscriber.
+        index: The unit's number among those of the subscriber.
     """
 
     _runner: HandlerRunner
@@ -94,27 +95,27 @@ class Slot:
     _batch: BatchSizer
 
     def __init__(self, shared: Shared, subscriber: Subscriber, index: int) -> None:
-        group = subscriber.group
+        dispatcher = subscriber.dispatcher
         self.subscriber = subscriber
         self.index = index
-        self.name = f"jmsish {group.default_route.name} {'retry ' * subscriber.reads_retries}{index}"
+        self.name = f"jmsish {dispatcher.default_listener.name} {'retry ' * subscriber.reads_retries}{index}"
         self.started = Event()  # the first attempt to subscribe has ended
         self.is_retired = False
-        """Whether the slot must end once it has finished its messages, because the broker has too few sessions."""
+        """Whether the unit must end once it has finished its messages, because the broker has too few sessions."""
         self.close_timed_out = False
         self._shared = shared
         self._stopping = shared.stopping
-        self._group = group
-        self._state = group.state
+        self._dispatcher = dispatcher
+        self._state = dispatcher.state
         self._source = subscriber.source
-        self._only_route = None if group.is_typed else group.default_route
+        self._only_listener = None if dispatcher.is_typed else dispatcher.default_listener
         # Even a first delivery may have an unknown type, or be a copy that carries its original's attempts and topic.
         self._checks_first_deliveries = (
-            group.is_typed or group.retry_queue is not None or group.source.destination.is_topic
+            dispatcher.is_typed or dispatcher.retry_queue is not None or dispatcher.source.destination.is_topic
         )
-        self._has_siblings = group.flow.concurrency > 1  # otherwise the listener never makes two calls at once
-        self._adds_retry_slot = subscriber.reads_retries and index + 1 < group.flow.concurrency
-        self._counters = {route: Counters() for route in group.routes.values()}
+        self._has_siblings = dispatcher.flow.concurrency > 1  # otherwise the listener never makes two calls at once
+        self._adds_retry_unit = subscriber.reads_retries and index + 1 < dispatcher.flow.concurrency
+        self._counters = {listener: Counters() for listener in dispatcher.listeners.values()}
         self._problem: str | None = "connecting"
         self._has_subscribed = self._is_idle = False
         self._jobs: list[Job] = []  # in hand, oldest first
@@ -132,16 +133,16 @@ class Slot:
 
     # For the worker's other threads
 
-    def state(self) -> SlotState:
+    def state(self) -> UnitState:
         call, now = self._running, monotonic()
         if call is None:
-            return SlotState(self._counters, self._jobs[:], None, 0.0, self._problem, False)
+            return UnitState(self._counters, self._jobs[:], None, 0.0, self._problem, False)
         job, is_overdue, problem = call.job, call.context._is_overdue(now), self._problem
         if is_overdue:
-            problem = f"{job.route.name} has exceeded its time_limit on {job}"
+            problem = f"{job.listener.name} has exceeded its time_limit on {job}"
         elif (silence := self._find_silence(call, now)) is not None:
-            problem = f"{job.route.name} is paused on {job}: {summarize_error(silence)}"
-        return SlotState(self._counters, self._jobs[:], job, now - call.started, problem, is_overdue)
+            problem = f"{job.listener.name} is paused on {job}: {summarize_error(silence)}"
+        return UnitState(self._counters, self._jobs[:], job, now - call.started, problem, is_overdue)
 
     def _find_silence(self, call: _Call, now: float) -> TimeoutError | None:
         """Return an error if the inbox has waited for the database for longer than the worker's timeout."""
@@ -156,16 +157,16 @@ class Slot:
             return None
         job = call.job
         if (silence := self._find_silence(call, now)) is not None:
-            self._count_pause(job, f"{job.route.name} is paused on {job}", silence)
+            self._count_pause(job, f"{job.listener.name} is paused on {job}", silence)
         elif call.context._is_overdue(now) and call is not self._reported_overdue:
             self._reported_overdue = call
-            overdue = TimeoutError(f"still running after its time_limit of {job.route.settings.time_limit:g} s")
+            overdue = TimeoutError(f"still running after its time_limit of {job.listener.settings.time_limit:g} s")
             overdue = overdue.with_traceback(self._runner.traceback())
-            job.log(logging.ERROR, "%s is overdue on %s", job.route.name, job, error=overdue)
+            job.log(logging.ERROR, "%s is overdue on %s", job.listener.name, job, error=overdue)
         return self._take_offer() if now - call.started > SLOW_HANDLER_SECONDS else None
 
     def interrupt(self) -> None:
-        """Wake the slot if it is waiting for a message or for its call."""
+        """Wake the unit if it is waiting for a message or for its call."""
         self.wake()
         if self._is_idle:
             self._receiver.interrupt()
@@ -178,18 +179,18 @@ class Slot:
     def _is_ending(self) -> bool:
         return self._stopping.is_set() or self.is_retired
 
-    async def run(self) -> None:
-        """Process messages until the worker stops or the slot is retired."""
-        self._runner = HandlerRunner([route.pipeline for route in self._counters], self.name)
+    def run(self) -> None:
+        """Process messages until the worker stops or the unit is retired."""
+        self._runner = HandlerRunner([listener.pipeline for listener in self._counters], self.name)
         with closing(self._runner):
-            await self._consume_with_recovery()
+            self._consume_with_recovery()
         self._problem = None
 
-    async def _consume_with_recovery(self) -> None:
+    def _consume_with_recovery(self) -> None:
         delay = _MIN_RECOVERY_DELAY
         while not self._is_ending():
             try:
-                await self._consume()
+                self._consume()
             except Abandoned:
                 pass
             except JMSError as error:
@@ -203,43 +204,43 @@ class Slot:
                     _log.warning("will retry: %s", problem)
                 self._problem = problem
                 self.started.set()
-                await self._stopping.wait(delay)
+                self._stopping.wait(delay)
 
-    async def _consume(self) -> None:
+    def _consume(self) -> None:
         shared = self._shared
-        connection = await shared.connection.get()
+        connection = shared.connection.get()
         try:
-            receiver = self._receiver = await self.subscriber.open(connection)
+            receiver = self._receiver = self.subscriber.open(connection)
         except ResourceAllocationError as error:
             if isinstance(error.__cause__, PeerLimitError):
                 shared.fit_into_session_limit(connection)
             raise
         timeout, max_prefetch = shared.connection.settings.timeout, connection._core.profile.default_prefetch
-        self._batch = BatchSizer(self._group.flow, self._state, self.transacted, max_prefetch)
+        self._batch = BatchSizer(self._dispatcher.flow, self._state, self.transacted, max_prefetch)
         session = WorkerSession(receiver, self._state, shared.sender, self._stopping, timeout, self._on_blocked)
         self._session = session
         try:
-            await self._prepare(connection)
+            self._prepare(connection)
             while not self._is_ending():
-                await self._process_next()
+                self._process_next()
         except CommitRefused as refusal:
             refusal.job.record_send_error(refusal.error)
-            await self._act_on(refusal.job)
+            self._act_on(refusal.job)
             refusal.job.remember(with_removal=True)  # only the next delivery can be dead-lettered
         finally:
             self._is_idle = False
             self._state.end_pause(self)
             unfinished, self._jobs = [job for job in self._jobs if not job.is_committed], []
-            self.close_timed_out = not await session.close(unfinished)
+            self.close_timed_out = not session.close(unfinished)
 
-    async def _prepare(self, connection: Connection) -> None:
+    def _prepare(self, connection: Connection) -> None:
         is_first_time = not self._has_subscribed
         if is_first_time:
             if not self.transacted:
-                await self._shared.sender.open()  # without it, no message could even be dead-lettered
-            await self._prepare_targets()
+                self._shared.sender.open()  # without it, no message could even be dead-lettered
+            self._prepare_targets()
         if self.index == 0 and not self.subscriber.reads_retries:
-            names = ", ".join(route.name for route in self._counters)
+            names = ", ".join(listener.name for listener in self._counters)
             _log.info("%s is listening on %s", names, self._source.destination)
             if is_first_time:
                 self._warn_of_duplicates()
@@ -248,100 +249,100 @@ class Slot:
         self.started.set()
 
     def _warn_of_duplicates(self) -> None:
-        if not (self.transacted or all(route.has_inbox for route in self._counters)):
+        if not (self.transacted or all(listener.has_inbox for listener in self._counters)):
             _log.warning(
                 "the broker has no transactions, so processing of %s is at-least-once: "
                 "a failure between a send and the acknowledgement duplicates the send",
                 self._source.destination,
             )
 
-    async def _prepare_targets(self) -> None:
-        """Check and declare where failed messages go. No slot of the group handles a message before that."""
-        group, session = self._group, self._session
-        while not await self._shared.preparation_lock.acquire(_CHECK_SECONDS):
+    def _prepare_targets(self) -> None:
+        """Check and declare where failed messages go. No unit of the dispatcher handles a message before that."""
+        dispatcher, session = self._dispatcher, self._session
+        while not self._shared.preparation_lock.acquire(_CHECK_SECONDS):
             self._check_wanted()
         try:
-            if not group.has_targets:
-                if group.retry_queue is not None:
-                    delays = [delay for route in self._counters for delay in route.policy.requeue_delays]
-                    await session.check_requeue(group.retry_queue, delays)
-                for route in self._counters:
-                    await session.declare_target(route.settings.dead_letter)
-                group.has_targets = True
+            if not dispatcher.has_targets:
+                if dispatcher.retry_queue is not None:
+                    delays = [delay for listener in self._counters for delay in listener.policy.requeue_delays]
+                    session.check_requeue(dispatcher.retry_queue, delays)
+                for listener in self._counters:
+                    session.declare_target(listener.settings.dead_letter)
+                dispatcher.has_targets = True
         finally:
             self._shared.preparation_lock.release()
 
     def _check_wanted(self) -> None:
-        """Raise ``Abandoned`` instead of letting the slot wait, if it should leave its consumer."""
+        """Raise ``Abandoned`` instead of letting the unit wait, if it should leave its consumer."""
         if self._is_ending() or self._receiver.is_left_by_others:
             raise Abandoned
 
     # Receiving
 
-    async def _process_next(self) -> None:
+    def _process_next(self) -> None:
         """Wait for a message, and process it with its batch."""
         if self.subscriber.has_suspects:
-            job = await self._poll_in_isolation()
+            job = self._poll_in_isolation()
         else:
             self._is_idle = True  # set before the check, so that interrupt() cannot miss this receive
-            received = None if self._is_ending() else await self._receiver.receive()
+            received = None if self._is_ending() else self._receiver.receive()
             self._is_idle = False
             job = None if received is None else self._take(*received)
-        if job is not None and not self._is_ending():  # at a stop, it may be one that another slot has just released
-            await self._process_batch(job)
+        if job is not None and not self._is_ending():  # at a stop, it may be one that another unit has just released
+            self._process_batch(job)
 
     def _take(self, message: Message, delivery: Delivery) -> Job:
-        route = self._only_route or self._group.find_route(message)
-        job = Job(message, delivery, route, self._session.core, self._state)
+        listener = self._only_listener or self._dispatcher.find_listener(message)
+        job = Job(message, delivery, listener, self._session.core, self._state)
         self._jobs.append(job)
         return job
 
-    async def _admit(self, job: Job) -> None:
+    def _admit(self, job: Job) -> None:
         """Take a closer look at a message, and wait until it is due."""
-        if self._adds_retry_slot:
-            self._adds_retry_slot = False
-            self._shared.add_retry_slot(self.subscriber, self.index + 1)
-        if seconds := job.admit(self._group):
-            await self._settle(keep=job)
-            await self._wait(job, seconds)
+        if self._adds_retry_unit:
+            self._adds_retry_unit = False
+            self._shared.add_retry_unit(self.subscriber, self.index + 1)
+        if seconds := job.admit(self._dispatcher):
+            self._settle(keep=job)
+            self._wait(job, seconds)
 
     # Suspects. A crash counts against every message that the process holds, so nothing is held beside one.
 
-    async def _poll_in_isolation(self) -> Job | None:
+    def _poll_in_isolation(self) -> Job | None:
         """Ask for one message. Resolve it if it is a suspect, and otherwise return it and go back to full speed."""
         subscriber, receiver = self.subscriber, self._receiver
-        await receiver.stop_prefetching()
+        receiver.stop_prefetching()
         with ExitStack() as isolation:
-            await self._shared.isolation.acquire(isolation, self._check_wanted)
-            if not subscriber.has_suspects:  # another slot has found that out meanwhile
+            self._shared.isolation.acquire(isolation, self._check_wanted)
+            if not subscriber.has_suspects:  # another unit has found that out meanwhile
                 return None
-            received = await receiver.poll()
+            received = receiver.poll()
             job = None if received is None else self._take(*received)
             if job is not None and job.is_suspect:
-                await self._resolve_suspect(job)
+                self._resolve_suspect(job)
                 return None
             subscriber.has_suspects = False
             return job
 
-    async def _isolate(self, suspect: Job) -> None:
-        """Resolve a suspect that has arrived unasked, or give it back if another slot may have one."""
+    def _isolate(self, suspect: Job) -> None:
+        """Resolve a suspect that has arrived unasked, or give it back if another unit may have one."""
         with ExitStack() as isolation:
-            is_alone = await self._shared.isolation.try_acquire(isolation)
+            is_alone = self._shared.isolation.try_acquire(isolation)
             self.subscriber.has_suspects = True
             if is_alone:
-                await self._resolve_suspect(suspect)
+                self._resolve_suspect(suspect)
             else:
                 self._jobs.remove(suspect)
-                await self._receiver.return_unread(suspect.delivery)
+                self._receiver.return_unread(suspect.delivery)
 
-    async def _resolve_suspect(self, suspect: Job) -> None:
-        await self._receiver.return_unread()
-        await self._admit(suspect)
-        await self._resolve(suspect)
+    def _resolve_suspect(self, suspect: Job) -> None:
+        self._receiver.return_unread()
+        self._admit(suspect)
+        self._resolve(suspect)
 
     # Handling
 
-    async def _process_batch(self, job: Job) -> None:
+    def _process_batch(self, job: Job) -> None:
         """Handle this message and those that have already arrived, up to the batch size, and commit them."""
         batch, receiver = self._batch, self._receiver
         count, started = 0, monotonic()
@@ -349,43 +350,43 @@ class Slot:
         while True:
             count += 1
             if job.has_history and job.is_suspect:
-                await self._settle(keep=job)
+                self._settle(keep=job)
                 batch.reset()
-                await self._isolate(job)
+                self._isolate(job)
                 return
             wear = job.wear if job.has_history else 0
             if wear != batch.wear or not receiver.prefetch:  # a consumer starts without, until it has seen a message
                 batch.wear = wear
                 receiver.set_prefetch(batch.prefetch)
             if job.has_history or self._checks_first_deliveries:
-                await self._admit(job)
-            is_sent = await self._attempt(job, careful=False)
+                self._admit(job)
+            is_sent = self._attempt(job, careful=False)
             has_trouble = bool(not is_sent or job.attempts or job.removal)
             is_full = count >= batch.size or (batch.is_automatic and monotonic() - started > batch.fill_seconds)
             if has_trouble or is_full or self._is_ending():
                 break
-            if (received := await receiver.receive_arrived()) is None:
+            if (received := receiver.receive_arrived()) is None:
                 break
             job = self._take(*received)
         if batch.yields_to_others:
             batch.is_grouped = job.group is not None
         asks_on_demand = batch.yields_to_others and not (receiver.prefetch or self.subscriber.has_suspects)
         if not batch.is_automatic:
-            await self._settle(requests_next=asks_on_demand and is_sent)
+            self._settle(requests_next=asks_on_demand and is_sent)
             if batch.yields_to_others:
                 receiver.set_prefetch(batch.prefetch)
             return
         filled = monotonic()
-        if await self._settle(requests_next=asks_on_demand and is_sent) and not has_trouble:
+        if self._settle(requests_next=asks_on_demand and is_sent) and not has_trouble:
             batch.adapt(count, filled - started, monotonic() - filled, receiver.has_backlog)
         else:
             batch.reset()
         receiver.set_prefetch(batch.prefetch)
 
-    async def _attempt(self, job: Job, *, careful: bool) -> bool:
+    def _attempt(self, job: Job, *, careful: bool) -> bool:
         """Call the handler unless it has already succeeded, and start the sends. Return whether all that was done."""
         session, is_sent = self._session, False
-        if job.needs_handler and not await self._begin_call(job):
+        if job.needs_handler and not self._begin_call(job):
             return False
         is_sending = not job.needs_handler
         try:
@@ -393,9 +394,9 @@ class Slot:
                 if is_sending:
                     job.capture_variables()
                 else:
-                    is_sending = await self._call_handler(job)
+                    is_sending = self._call_handler(job)
                 if is_sending and session.has_room_for(job):
-                    await session.send(job, pipelined=self._batch.is_automatic and not careful, careful=careful)
+                    session.send(job, pipelined=self._batch.is_automatic and not careful, careful=careful)
                     is_sent = True
         except Abandoned:
             raise
@@ -413,7 +414,7 @@ class Slot:
             raise failure
         return is_sent
 
-    async def _begin_call(self, job: Job) -> bool:
+    def _begin_call(self, job: Job) -> bool:
         """Wait until the listener allows a call. Return False if the job needs other work first."""
         state, is_paused = self._state, job.paused_at is not None
         group = job.group if self._has_siblings else None
@@ -424,7 +425,7 @@ class Slot:
             if self._jobs[0] is not job:  # the messages before it are committed first
                 return False
             while not is_calling:
-                await self._wait_for_wakeup(job)
+                self._wait_for_wakeup(job)
                 if job.check_expiry():
                     return False
                 is_calling = state.begin_call(self, group, monotonic(), is_paused)
@@ -433,22 +434,22 @@ class Slot:
             if not is_calling:
                 state.end_call(self, monotonic())
 
-    async def _wait_for_wakeup(self, job: Job) -> None:
+    def _wait_for_wakeup(self, job: Job) -> None:
         seconds = _CHECK_SECONDS
         if (outage := self._state.outage) is not None:
-            self._problem = self._problem or f"{job.route.name} is paused on {job}: {outage.reason}"
+            self._problem = self._problem or f"{job.listener.name} is paused on {job}: {outage.reason}"
             if (remaining := outage.until - monotonic()) > 0:
                 seconds = min(seconds, remaining)
         self._check_wanted()
-        await self._wakeup.wait(seconds)
+        self._wakeup.wait(seconds)
         self._wakeup = Event()
         self._check_wanted()
         self._session.check(job)
 
-    async def _call_handler(self, job: Job) -> bool:
+    def _call_handler(self, job: Job) -> bool:
         """Put the handler's sends into the job. Return False if they must wait, because an early commit has failed."""
-        route, batch = job.route, self._batch
-        # A slow call would delay the finished messages before it, or unread ones that another slot could take.
+        listener, batch = job.listener, self._batch
+        # A slow call would delay the finished messages before it, or unread ones that another unit could take.
         is_offering = batch.is_automatic and (
             self._jobs[0] is not job or (batch.yields_to_others and self._receiver.reads_ahead)
         )
@@ -459,7 +460,7 @@ class Slot:
         self._running = _Call(job, context, started)
         late_error = outage = None
         try:
-            result = await self._runner.call(route.pipeline, context, variables)
+            result = self._runner.call(listener.pipeline, context, variables)
         except Exception as error:
             if context._outcome is None:
                 outage = job.find_outage(error)
@@ -468,17 +469,19 @@ class Slot:
         finally:
             self._running = None
             job.end_attempt(context)
-            now, counters = monotonic(), self._counters[route]
+            now, counters = monotonic(), self._counters[listener]
             self._state.end_call(self, now, outage)
             seconds = now - started
             counters.duration_sum += seconds
             counters.duration_counts[bisect_left(DURATION_BOUNDS, seconds)] += 1
             if is_offering and not self._take_offer():
-                await self._early_commit_done.wait()
+                self._early_commit_done.wait()
                 self._early_commit_done = Event()
                 may_send = self._jobs[0] is job
         if late_error is not None:
-            job.log(logging.ERROR, "%s failed after the database had committed %s", route.name, job, error=late_error)
+            job.log(
+                logging.ERROR, "%s failed after the database had committed %s", listener.name, job, error=late_error
+            )
         job.record_result(context, result)
         return may_send
 
@@ -488,13 +491,13 @@ class Slot:
         except IndexError:
             return None
 
-    async def commit_early(self, finished: Event) -> None:
+    def commit_early(self, finished: Event) -> None:
         """Beside a slow handler, commit the finished messages and pass on the unread ones. Then return the session."""
         try:
-            await self._commit()
+            self._commit()
             if self._batch.yields_to_others:
                 self._batch.reset()
-                await self._receiver.stop_prefetching()
+                self._receiver.stop_prefetching()
         except BaseException as error:
             self._early_commit_error = error
         finally:
@@ -502,20 +505,20 @@ class Slot:
 
     # Committing
 
-    async def _settle(self, keep: Job | None = None, requests_next: bool = False) -> bool:
+    def _settle(self, keep: Job | None = None, requests_next: bool = False) -> bool:
         """Bring every message in hand, except ``keep``, to its commit. Return whether the first try did that."""
-        await self._commit(requests_next and not self._is_ending())
+        self._commit(requests_next and not self._is_ending())
         if not self._jobs or self._jobs[0] is keep:
             return True
         self._batch.reset()
         self._receiver.set_prefetch(min(self._batch.prefetch, self._receiver.prefetch))
         while self._jobs and self._jobs[0] is not keep:
-            await self._resolve(self._jobs[0])
+            self._resolve(self._jobs[0])
         return False
 
-    async def _commit(self, requests_next: bool = False) -> None:
+    def _commit(self, requests_next: bool = False) -> None:
         """Commit the messages whose sends have been started, and finish those that succeed."""
-        error = await self._session.commit(requests_next)
+        error = self._session.commit(requests_next)
         jobs = self._jobs
         if error is not None:
             jobs[0].record_send_error(error)
@@ -526,50 +529,50 @@ class Slot:
             if self._problem is not None:
                 self._resume()
             if (reply := job.reply) is not None:
-                await self._session.send_reply(job, reply)
-            removal, counters = job.removal, self._counters[job.route]
+                self._session.send_reply(job, reply)
+            removal, counters = job.removal, self._counters[job.listener]
             if removal is not None and removal.action is Action.REQUEUE:
                 counters.retried += 1
                 continue
             if self._shared.observers:
-                await self._notify(job, None if removal is None else removal.error)
+                self._notify(job, None if removal is None else removal.error)
             if removal is None:
                 counters.skipped += job.is_repeat
                 counters.processed += 1
             else:
-                target = job.route.settings.dead_letter
+                target = job.listener.settings.dead_letter
                 job.log(logging.WARNING, "moved %s to %s: %s", job, target, removal.describe())
                 counters.dead_lettered += 1
 
-    async def _notify(self, job: Job, error: Exception | None) -> None:
+    def _notify(self, job: Job, error: Exception | None) -> None:
         context = job.context or job.create_context()
         context.close()
         for observer in self._shared.observers:
             try:
-                await call_observer(job.copy_variables(), observer, context, error)
+                call_observer(job.copy_variables(), observer, context, error)
             except Exception as failure:
                 job.log(logging.ERROR, "an observer failed on %s", job, error=failure)
 
     # Failures
 
-    async def _resolve(self, job: Job) -> None:
+    def _resolve(self, job: Job) -> None:
         """Work on the oldest message in hand, alone, until it is committed."""
         while not job.is_committed:
             self._session.check(job)
             if job.failure is not None:
-                await self._act_on(job)
-            await self._attempt(job, careful=True)
-            await self._commit()
+                self._act_on(job)
+            self._attempt(job, careful=True)
+            self._commit()
 
-    async def _act_on(self, job: Job) -> None:
+    def _act_on(self, job: Job) -> None:
         """Carry out the policy's decision about a failure, so that the next attempt can follow."""
         assert job.failure is not None
         _, error, retry_after = job.failure
-        counters, attempts, is_copy_refused = self._counters[job.route], job.attempts, job.removal is not None
+        counters, attempts, is_copy_refused = self._counters[job.listener], job.attempts, job.removal is not None
         decision = job.decide(self.transacted)
         if job.attempts > attempts:
-            counters.count_failure(job.route, error)
-            job.log(logging.ERROR, "%s failed on %s (attempt %d)", job.route.name, job, job.attempts, error=error)
+            counters.count_failure(job.listener, error)
+            job.log(logging.ERROR, "%s failed on %s (attempt %d)", job.listener.name, job, job.attempts, error=error)
         if decision.action in (Action.DEAD_LETTER, Action.REQUEUE):
             return
         if decision.action is Action.PAUSE:
@@ -580,22 +583,22 @@ class Slot:
             if is_copy_refused:
                 job.log(logging.WARNING, "cannot requeue %s, so it is held until its next attempt: %s", job, error)
         if retry_after is None:  # otherwise the message waits for its call, like all others
-            await self._wait(job, decision.delay)
+            self._wait(job, decision.delay)
 
     def _on_blocked(self, job: Job, error: JMSError) -> bool:
         self._pause(job, error)
         return job.gives_up_on_send()
 
     def _pause(self, job: Job, error: Exception, is_dead_letter: bool = False) -> None:
-        situation = f"{job.route.name} is paused on {job}"
+        situation = f"{job.listener.name} is paused on {job}"
         if is_dead_letter:
-            situation = f"cannot move {job} to {job.route.settings.dead_letter}"
+            situation = f"cannot move {job} to {job.listener.settings.dead_letter}"
         self._problem = f"{situation}: {summarize_error(error)}"
         self._count_pause(job, situation, error, with_traceback=self._state.begin_pause(self, error))
 
     def _count_pause(self, job: Job, situation: str, error: Exception, with_traceback: bool = True) -> None:
         if job.begin_pause(situation):
-            self._counters[job.route].paused += 1
+            self._counters[job.listener].paused += 1
             text = "%s: %s; keeping the message, and trying again"
             job.log(logging.WARNING, text, situation, summarize_error(error), error=error if with_traceback else None)
 
@@ -603,8 +606,8 @@ class Slot:
         self._problem = None
         self._state.end_pause(self)
 
-    async def _wait(self, job: Job, seconds: float) -> None:
+    def _wait(self, job: Job, seconds: float) -> None:
         self._check_wanted()
-        if await self._stopping.wait(seconds):
+        if self._stopping.wait(seconds):
             raise Abandoned
         self._session.check(job)

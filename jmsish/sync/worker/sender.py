@@ -1,7 +1,8 @@
-"""The session on which all slots of a worker send outside a transaction.
+# Generated from jmsish/aio/worker/sender.py by python -m tests.support.generate_sync. Do not edit.
+"""The session on which all units of a worker send outside a transaction.
 
 Brokers limit the sessions of a connection, RabbitMQ to 64. Each destination has its own lock, so a blocked one
-holds up no other. RabbitMQ ends a session that uses a forbidden destination, which would leave the other slots' sends
+holds up no other. RabbitMQ ends a session that uses a forbidden destination, which would leave the other units' sends
 in doubt. The first send to each destination therefore uses a spare session, as does one whose session has ended.
 """
 
@@ -11,17 +12,17 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any
 
-from jmsish.aio.concurrency import Lock, Semaphore
-from jmsish.aio.pool import SessionPool, SharedConnection
-from jmsish.aio.producer import MessageProducer
-from jmsish.aio.session import Session
-from jmsish.aio.session_guard import SessionGuard
 from jmsish.app.context import OutgoingMessage
 from jmsish.client.operations import StepFuture
 from jmsish.codec.message.forwarding import EncodedMessage
 from jmsish.destination import Destination
 from jmsish.errors import JMSError, OperationTimeoutError, ResourceAllocationError
 from jmsish.modes import DeliveryMode
+from jmsish.sync.concurrency import Lock, Semaphore
+from jmsish.sync.pool import SessionPool, SharedConnection
+from jmsish.sync.producer import MessageProducer
+from jmsish.sync.session import Session
+from jmsish.sync.session_guard import SessionGuard
 
 _ALL_MODES = tuple(DeliveryMode)
 _MAX_PRODUCERS = 128  # RabbitMQ allows 256 links in a session
@@ -29,16 +30,16 @@ _SPARE_SESSIONS = 4
 _TRIAL_SECONDS = 1.0
 
 
-async def start_send(producer: MessageProducer, send: OutgoingMessage, is_confirmed: bool = True) -> Future[Any] | None:
+def start_send(producer: MessageProducer, send: OutgoingMessage, is_confirmed: bool = True) -> Future[Any] | None:
     """Send without waiting for the broker. Return the future of the outcome, if ``is_confirmed`` is set."""
     if isinstance(send.content, EncodedMessage):
         outcome: Future[Any] = StepFuture()
-        await producer._session._driver.run(producer._core.send(send.content.body, outcome))
+        producer._session._driver.run(producer._core.send(send.content.body, outcome))
         return outcome
     producer._core.blocking_modes = _ALL_MODES if is_confirmed else ()
     outcomes = producer._pending_outcomes = []
     try:
-        await producer.send(send.content, **send.options)
+        producer.send(send.content, **send.options)
     except Exception:
         if not outcomes:  # a send whose write timed out is still on its way, and has an outcome to wait for
             raise
@@ -46,15 +47,13 @@ async def start_send(producer: MessageProducer, send: OutgoingMessage, is_confir
 
 
 class _NoGuard(SessionGuard):
-    """Lets slots use the session at the same time. They share no producer, and the driver guards the rest."""
+    """Lets units use the session at the same time. They share no producer, and the driver guards the rest."""
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, *exc_info: Any) -> None:
         pass
-
-    async def __aexit__(self, *exc_info: Any) -> None: ...  # asyncio only
 
 
 class _SharedProducer:
@@ -68,7 +67,7 @@ class _SharedProducer:
 
 
 class SharedSender:
-    """Sends for any number of slots at once. The connection's close ends its sessions."""
+    """Sends for any number of units at once. The connection's close ends its sessions."""
 
     def __init__(self, connection: SharedConnection) -> None:
         self.spare_sessions = SessionPool(connection, _SPARE_SESSIONS)
@@ -78,86 +77,86 @@ class SharedSender:
         self._opening = Semaphore(1)
         self._targets: dict[Destination, _SharedProducer] = {}
 
-    async def open(self) -> Session:
+    def open(self) -> Session:
         """Return the shared session, or a new one if that has ended."""
-        if not await self._opening.acquire(self._connection.settings.timeout):
+        if not self._opening.acquire(self._connection.settings.timeout):
             raise OperationTimeoutError("the broker has not begun a session for the worker's sends")
         try:
             if self._session is None or self._session.is_closed:
                 if self._session is not None:
                     with suppress(JMSError):
-                        await self._session.close()
-                session = await (await self._connection.get()).create_session()
+                        self._session.close()
+                session = (self._connection.get()).create_session()
                 session._exclusive = _NoGuard()
                 self._session = session
             return self._session
         finally:
             self._opening.release()
 
-    async def send(self, send: OutgoingMessage) -> Future[Any]:
+    def send(self, send: OutgoingMessage) -> Future[Any]:
         """Start a send, and return the future of its outcome."""
         destination = send.destination
         while True:
             target = self._targets.get(destination) or self._targets.setdefault(destination, _SharedProducer())
-            if not await target.lock.acquire(self._timeout):
+            if not target.lock.acquire(self._timeout):
                 raise OperationTimeoutError(f"earlier sends to {destination} are blocked; nothing was sent")
             try:
                 if self._targets.get(destination) is not target:  # it was evicted meanwhile
                     continue
                 producer = target.producer
                 if producer is None or producer.is_closed:
-                    if not target.is_permitted and (outcome := await self._try_on_spare_session(target, send)):
+                    if not target.is_permitted and (outcome := self._try_on_spare_session(target, send)):
                         return outcome
-                    producer = await self._attach(target, destination)
-                outcome = await start_send(producer, send)
+                    producer = self._attach(target, destination)
+                outcome = start_send(producer, send)
                 assert outcome is not None
                 return outcome
             finally:
                 target.lock.release()
 
-    async def _attach(self, target: _SharedProducer, destination: Destination) -> MessageProducer:
-        await self._detach(target)
-        await self._evict_idle()
+    def _attach(self, target: _SharedProducer, destination: Destination) -> MessageProducer:
+        self._detach(target)
+        self._evict_idle()
         target.is_permitted = False  # if this link ends too, the permission may have changed
-        target.producer = await (await self.open()).create_producer(destination)
+        target.producer = (self.open()).create_producer(destination)
         return target.producer
 
-    async def _try_on_spare_session(self, target: _SharedProducer, send: OutgoingMessage) -> Future[Any] | None:
+    def _try_on_spare_session(self, target: _SharedProducer, send: OutgoingMessage) -> Future[Any] | None:
         """Make a send on a spare session, and return its outcome. Return None if the shared session must do."""
         # The spare sessions would slow down a worker that keeps meeting new destinations.
         if send.destination.is_temporary or len(self._targets) > _MAX_PRODUCERS:
             return None
         try:  # a trial is brief, so a spare session that stays in use is waiting for a blocked destination
-            spare = await self.spare_sessions.acquire(min(self._timeout, 2 * _TRIAL_SECONDS))
+            spare = self.spare_sessions.acquire(min(self._timeout, 2 * _TRIAL_SECONDS))
         except (OperationTimeoutError, ResourceAllocationError):
             return None
         try:
-            outcome, driver = await start_send(await spare.producer(send.destination), send), spare.session._driver
+            outcome, driver = start_send(spare.producer(send.destination), send), spare.session._driver
             assert outcome is not None
             with suppress(JMSError):  # the caller reads the outcome
-                await driver.wait(outcome, driver.time() + min(self._timeout, _TRIAL_SECONDS))
+                driver.wait(outcome, driver.time() + min(self._timeout, _TRIAL_SECONDS))
             target.is_permitted = not spare.session.is_closed
             return outcome
         finally:
             self.spare_sessions.release(spare)
 
-    async def _evict_idle(self) -> None:
+    def _evict_idle(self) -> None:
         """Close the oldest producers above the limit, except those that are in use or await a confirmation."""
         for destination, target in list(self._targets.items()) if len(self._targets) > _MAX_PRODUCERS else ():
-            if len(self._targets) > _MAX_PRODUCERS and await target.lock.acquire(0):
+            if len(self._targets) > _MAX_PRODUCERS and target.lock.acquire(0):
                 try:
                     if self._targets.get(destination) is target and not _awaits_outcome(target.producer):
                         del self._targets[destination]
-                        await self._detach(target)
+                        self._detach(target)
                 finally:
                     target.lock.release()
 
     @staticmethod
-    async def _detach(target: _SharedProducer) -> None:
+    def _detach(target: _SharedProducer) -> None:
         producer, target.producer = target.producer, None
         if producer is not None:
             with suppress(JMSError):
-                await producer.close()
+                producer.close()
 
 
 def _awaits_outcome(producer: MessageProducer | None) -> bool:

@@ -1,7 +1,7 @@
-"""Where a slot gets its messages.
+"""Where a unit gets its messages.
 
-With transactions, each slot has a session and a consumer of its own. Without them, nothing ties a message to a session,
-so the slots of a listener share one consumer (see ``jmsish.client.shared_consumer``).
+With transactions, each unit has a session and a consumer of its own. Without them, nothing ties a message to a session,
+so the units of a listener share one consumer (see ``jmsish.client.shared_consumer``).
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from jmsish.aio.concurrency import Semaphore
 from jmsish.aio.connection import Connection
 from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.session import Session
-from jmsish.aio.worker_subscription import protect_backlog
+from jmsish.aio.worker.subscription import protect_backlog
 from jmsish.app.batching import limit_redeliveries
 from jmsish.app.job import Job
-from jmsish.app.routing import ListenerGroup, Source
+from jmsish.app.routing import Dispatcher, Source
 from jmsish.client.errors import copy_error
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
@@ -38,7 +38,7 @@ class Abandoned(Exception):
 
 
 class Receiver:
-    """A consumer and its session, which one slot has to itself."""
+    """A consumer and its session, which one unit has to itself."""
 
     def __init__(self, session: Session, consumer: MessageConsumer, held: HeldDeliveries) -> None:
         self.session = session
@@ -49,7 +49,7 @@ class Receiver:
         self._driver = session._driver
 
     async def receive(self) -> tuple[Message, Delivery] | None:
-        """Wait for a message. Return None if another slot has found a suspect, and ``poll`` must be used instead.
+        """Wait for a message. Return None if another unit has found a suspect, and ``poll`` must be used instead.
 
         Raises:
             Abandoned: ``interrupt`` has been called, or the consumer has closed.
@@ -114,7 +114,7 @@ class Receiver:
 
     @property
     def is_left_by_others(self) -> bool:
-        """Whether other slots have left a shared consumer, and their messages go back only when this one does too."""
+        """Whether other units have left a shared consumer, and their messages go back only when this one does too."""
         return False
 
     async def acknowledge(self, jobs: Sequence[Job]) -> bool:
@@ -131,7 +131,7 @@ class Receiver:
 
 
 class SharedReceiver(Receiver):
-    """One slot's use of a shared consumer. Its ``prefetch`` is this slot's part of the whole."""
+    """One unit's use of a shared consumer. Its ``prefetch`` is this unit's part of the whole."""
 
     def __init__(self, owner: Receiver, shared: SharedConsumer) -> None:
         super().__init__(owner.session, owner.consumer, owner.held)
@@ -178,7 +178,7 @@ class SharedReceiver(Receiver):
             self.prefetch = prefetch
 
     async def stop_prefetching(self) -> None:
-        self.set_prefetch(0)  # the unread messages are not this slot's
+        self.set_prefetch(0)  # the unread messages are not this unit's
 
     async def return_unread(self, suspect: Delivery | None = None) -> None:
         self.set_prefetch(0)
@@ -210,24 +210,24 @@ class SharedReceiver(Receiver):
 
 
 class Subscriber:
-    """Opens the receivers for the slots that read one source.
+    """Opens the receivers for the units that read one source.
 
-    The first slot goes ahead alone. It learns whether the broker has transactions, and checks a durable subscription.
+    The first unit goes ahead alone. It learns whether the broker has transactions, and checks a durable subscription.
 
     Args:
-        group: The listeners.
-        source: What to consume: the group's source, or the retry queue of its subscription.
+        dispatcher: The listeners.
+        source: What to consume: the dispatcher's source, or the retry queue of its subscription.
         lock: Shared by all subscribers of the source, because the check needs the subscription's link name.
         has_peers: Whether other processes run the same listeners.
     """
 
-    def __init__(self, group: ListenerGroup, source: Source, lock: Semaphore, has_peers: bool) -> None:
-        self.group = group
+    def __init__(self, dispatcher: Dispatcher, source: Source, lock: Semaphore, has_peers: bool) -> None:
+        self.dispatcher = dispatcher
         self.source = source
         self.transacted = False
         self.has_suspects = source.outlives_consumer
         """Whether the next message may be one that has killed a process. Only a look at it can rule that out."""
-        self._flow = group.flow
+        self._flow = dispatcher.flow
         self._lock = lock
         self._has_peers = has_peers
         self._selector = source.selector
@@ -238,10 +238,10 @@ class Subscriber:
     @property
     def reads_retries(self) -> bool:
         """Whether the source is a subscription's retry queue."""
-        return self.source != self.group.source
+        return self.source != self.dispatcher.source
 
     async def open(self, connection: Connection) -> Receiver:
-        """Subscribe one slot, without prefetch. Callers that wait for the first one share its failure."""
+        """Subscribe one unit, without prefetch. Callers that wait for the first one share its failure."""
         earlier_error = self._error
         while not await self._lock.acquire(_LOCK_POLL_SECONDS):
             pass
@@ -254,7 +254,7 @@ class Subscriber:
         return receiver or await self._subscribe(connection, is_first=False)
 
     async def _open_first_or_join(self, connection: Connection) -> Receiver | None:
-        """Return None if the slot can subscribe by itself, beside the others."""
+        """Return None if the unit can subscribe by itself, beside the others."""
         first, shared = self._first, self._shared
         if self.transacted and first is not None and not first.consumer.is_closed:
             return None
@@ -278,13 +278,19 @@ class Subscriber:
         return SharedConsumer(owner._core, owner.held, extra_waiting, self._inspect)
 
     def _inspect(self, delivery: Delivery) -> Redelivery:
-        """Judge a redelivery as its slot will, but at its arrival."""
-        message, group = delivery.context, self.group
-        job = Job(message, delivery, group.find_route(message), delivery.link.context.session.connection, group.state)
+        """Judge a redelivery as its unit will, but at its arrival."""
+        message, dispatcher = delivery.context, self.dispatcher
+        job = Job(
+            message,
+            delivery,
+            dispatcher.find_listener(message),
+            delivery.link.context.session.connection,
+            dispatcher.state,
+        )
         max_held = 0 if job.is_suspect else limit_redeliveries(job.wear)
         # What follows a message with a group is likely to wait behind it, where it would only be worn out.
         minimum = _MIN_UNGROUPED_REDELIVERIES if job.group is None else 1
-        return Redelivery(max(max_held, minimum), job.is_suspect, job.route.policy.is_near_deletion(job))
+        return Redelivery(max(max_held, minimum), job.is_suspect, job.listener.policy.is_near_deletion(job))
 
     async def _subscribe(self, connection: Connection, is_first: bool) -> Receiver:
         session, source = await self._create_session(connection), self.source
@@ -303,9 +309,9 @@ class Subscriber:
             await _close(session)
             raise
         consumer.include_unreadable = True
-        # A consumer that a failover restored would take messages, or a single active consumer's place, for no slot.
+        # A consumer that a failover restored would take messages, or a single active consumer's place, for no unit.
         session._core.ends_with_connection = True
-        clock, state = connection._core.wall_milliseconds, self.group.state
+        clock, state = connection._core.wall_milliseconds, self.dispatcher.state
         state.subscribed_at = state.subscribed_at or clock()
         return Receiver(session, consumer, HeldDeliveries(consumer._core, lambda: state.record_loss(clock())))
 

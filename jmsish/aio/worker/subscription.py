@@ -1,4 +1,3 @@
-# Generated from jmsish/aio/worker_subscription.py by python -m tests.support.generate_sync. Do not edit.
 """Keeps a changed listener from discarding or stranding the messages of its subscription.
 
 In JMS, subscribing with another topic or selector deletes the old subscription with its backlog (JMS 3.1, 8.3.3).
@@ -10,13 +9,13 @@ import logging
 import re
 from contextlib import suppress
 
-from jmsish.app.routing import Route, Source
+from jmsish.aio.connection import Connection
+from jmsish.app.routing import Listener, Source
 from jmsish.client.vendors.subscription_lookup import StoredSubscription, look_up_subscription
 from jmsish.destination import Destination, Queue
 from jmsish.errors import IllegalStateError, JMSError, UnsupportedFeatureError
 from jmsish.message import ObjectMessage
 from jmsish.profiles.profile import SELECTORS
-from jmsish.sync.connection import Connection
 
 _log = logging.getLogger("jmsish.app")
 
@@ -28,7 +27,7 @@ class BacklogAtRisk(IllegalStateError):
     """Subscribing would discard messages."""
 
 
-def protect_backlog(connection: Connection, source: Source) -> str | None:
+async def protect_backlog(connection: Connection, source: Source) -> str | None:
     """Return the selector with which to attach to a durable subscription.
 
     Raises:
@@ -44,7 +43,7 @@ def protect_backlog(connection: Connection, source: Source) -> str | None:
         return has_same_selector and stored.topic == source.destination and not stored.no_local
 
     try:
-        stored = connection._driver.run(look_up_subscription(connection._core, name, source.destination, is_same))
+        stored = await connection._driver.run(look_up_subscription(connection._core, name, source.destination, is_same))
     except UnsupportedFeatureError as error:
         _log.warning(
             "cannot check the subscription %r, so a changed topic or selector discards its messages: %s", name, error
@@ -67,34 +66,34 @@ def protect_backlog(connection: Connection, source: Source) -> str | None:
     return source.selector
 
 
-def warn_of_stranded_retries(connection: Connection, route: Route) -> None:
+async def warn_of_stranded_retries(connection: Connection, listener: Listener) -> None:
     """Warn if a subscription whose listener does not requeue has a retry queue, from a version that did."""
-    queue, core = route.facts.retry_queue, connection._core
+    queue, core = listener.facts.retry_queue, connection._core
     assert queue is not None
     is_stranded = False
     with suppress(JMSError):  # the user may lack the permission to ask
         if core.declarer is not None:  # retries may be in the delay queues, so even an empty queue matters
-            info = connection._driver.run(core.declare(lambda declarer: declarer.queues.find(queue.name)))
+            info = await connection._driver.run(core.declare(lambda declarer: declarer.queues.find(queue.name)))
             is_stranded = info is not None
         elif core.profile.name == "jmsish" and core.is_direct:
-            is_stranded = _has_messages(connection, queue)
+            is_stranded = await _has_messages(connection, queue)
     if is_stranded:
         _log.warning(
             "%s does not read %s, where retry='requeue' may have left messages: run it with that setting until no "
             "retry is left, and then delete the queue",
-            *(route.name, queue),
+            *(listener.name, queue),
         )
 
 
-def _has_messages(connection: Connection, queue: Destination) -> bool:
+async def _has_messages(connection: Connection, queue: Destination) -> bool:
     """Ask the bundled broker's management node, since a consumer would create the queue."""
-    with connection.create_session() as session:
+    async with await connection.create_session() as session:
         node, request = Queue("$management"), ObjectMessage({})
-        consumer = session.create_consumer(node)
+        consumer = await session.create_consumer(node)
         if (link := consumer._core.link) is None:
             return False
         request.jms_reply_to = Queue(link.name)  # the link's name is also its target address
-        producer = session.create_producer(node)
-        producer.send(request, properties={"operation": "READ", "type": "queue", "name": queue.name})
-        response = consumer.receive(connection._core.options.request_timeout)
+        producer = await session.create_producer(node)
+        await producer.send(request, properties={"operation": "READ", "type": "queue", "name": queue.name})
+        response = await consumer.receive(connection._core.options.request_timeout)
         return response is not None and isinstance(response.body, dict) and bool(response.body.get("depth"))
