@@ -15,8 +15,8 @@ from jmsish.app.handlers import create_reply
 from jmsish.app.policy import Decision, Detail, error_text, error_type
 from jmsish.app.routing import Route
 from jmsish.client.vendors import Vendor
-from jmsish.client.vendors.rabbitmq_delay import RETURN_COUNTS
-from jmsish.client.vendors.rabbitmq_returns import RETURNS
+from jmsish.client.vendors.rabbitmq.delay import RETURN_COUNTS
+from jmsish.client.vendors.rabbitmq.returns import RETURNS
 from jmsish.codec.message.forwarding import EncodedMessage, copy_for_forwarding, encode_smallest_copy
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message, TextMessage

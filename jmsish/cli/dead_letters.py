@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import jmsish
 from jmsish.app import bookkeeping
-from jmsish.client.vendors.rabbitmq_delay import is_delay_queue
+from jmsish.client.vendors.rabbitmq.delay import is_delay_queue
 from jmsish.message.fields import EXCHANGE, ORIGINAL_ROUTE, ROUTING_KEY
 from jmsish.types import Array
 

@@ -15,7 +15,7 @@ from jmsish.cli.artemis import ArtemisManagement, ArtemisQueue, NoAnswerError
 from jmsish.cli.dead_letters import DeadLetter, read_dead_letter
 from jmsish.cli.errors import CommandError
 from jmsish.cli.queue_lookup import QueueLookup
-from jmsish.client.vendors import rabbitmq_subscriptions
+from jmsish.client.vendors.rabbitmq import subscriptions as rabbitmq_subscriptions
 from jmsish.destination import wire_name
 
 

@@ -10,7 +10,7 @@ from tempfile import SpooledTemporaryFile
 import jmsish
 from jmsish.app.signals import StopSignals
 from jmsish.cli.output import print_error
-from jmsish.client.vendors.rabbitmq_scan import MAX_FETCH, ScanLink, open_scan
+from jmsish.client.vendors.rabbitmq.scan import MAX_FETCH, ScanLink, open_scan
 from jmsish.codec import DecodeError
 from jmsish.codec.message import Reader
 from jmsish.engine.delivery import Delivery

@@ -6,9 +6,9 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 import jmsish
-from jmsish.client.vendors import rabbitmq_monitor
-from jmsish.client.vendors.rabbitmq_management import ManagementClient
-from jmsish.client.vendors.rabbitmq_queues import UNDESCRIBED
+from jmsish.client.vendors.rabbitmq import monitor as rabbitmq_monitor
+from jmsish.client.vendors.rabbitmq.management import ManagementClient
+from jmsish.client.vendors.rabbitmq.queues import UNDESCRIBED
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, slow
 from tests.interop.test_rabbitmq_declare import Real, add_user
 from tests.support.app import blocking_api, take_bodies, wait_for

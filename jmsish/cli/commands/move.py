@@ -26,8 +26,8 @@ from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
 from jmsish.cli.queue_lookup import QueueLookup
 from jmsish.cli.queue_scan import needs_scan, scan_queue
-from jmsish.client.vendors.rabbitmq_delay import RETURN_COUNTS
-from jmsish.client.vendors.rabbitmq_returns import RETURNS
+from jmsish.client.vendors.rabbitmq.delay import RETURN_COUNTS
+from jmsish.client.vendors.rabbitmq.returns import RETURNS
 from jmsish.codec.message.forwarding import copy_for_forwarding
 
 DUPLICATE_ID = "_AMQ_DUPL_ID"

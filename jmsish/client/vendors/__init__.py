@@ -7,8 +7,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from jmsish.client.redelivery import Requeue
-from jmsish.client.vendors import activemq, artemis, rabbitmq_redelivery, rabbitmq_streams, servicebus, servicebus_locks
+from jmsish.client.vendors import activemq, artemis, servicebus, servicebus_locks
 from jmsish.client.vendors.activemq_scheduler import remove_schedule
+from jmsish.client.vendors.rabbitmq.redelivery import AvoidReleases
+from jmsish.client.vendors.rabbitmq.streams import is_stream, start_filter
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
 from jmsish.engine.link import Link
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
 
 def _redelivery_for_profile(consumer: ClientConsumer) -> Requeue:
     counts_releases = consumer.session.connection.profile.counts_releases
-    return rabbitmq_redelivery.AvoidReleases(consumer) if counts_releases else Requeue(consumer)
+    return AvoidReleases(consumer) if counts_releases else Requeue(consumer)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -92,8 +94,8 @@ _VENDORS = {
     ),
     "broker-j": Vendor(discards_unheard=True),
     "rabbitmq": Vendor(
-        source_filters=rabbitmq_streams.start_filter,
-        is_stream=rabbitmq_streams.is_stream,
+        source_filters=start_filter,
+        is_stream=is_stream,
         needs_data_body=True,
         requeue_refusal="RabbitMQ has no delayed delivery, and gets delay queues only with declare=True",
         routing_properties=_RABBITMQ_ROUTING_PROPERTIES,

@@ -9,7 +9,7 @@ detached without closing, because a close would unsubscribe. Brokers differ:
                         which discards the messages; so it is asked only with a client ID
     Artemis             returns the selector and the name of the subscription's queue, but not its topic
     ActiveMQ Classic    drops the selector when it is asked, which discards the messages; so it is never asked
-    RabbitMQ            has a queue for it, with the ``declare`` option; see `rabbitmq_subscriptions`
+    RabbitMQ            has a queue for it, with the ``declare`` option; see `rabbitmq.subscriptions`
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from jmsish.client.connection_session import ConnectionSession, ControlLink
 from jmsish.client.drain import LinkDrain
 from jmsish.client.operations import Procedure
 from jmsish.client.subscriptions import Subscription
-from jmsish.client.vendors.rabbitmq_subscriptions import TOPIC
+from jmsish.client.vendors.rabbitmq.subscriptions import TOPIC
 from jmsish.codec.states import RELEASED
 from jmsish.codec.termini import Source, Target
 from jmsish.destination import Destination, Topic, name_on_wire, wire_name

@@ -8,7 +8,7 @@ import pytest
 
 import jmsish
 from jmsish.broker.emulation.rabbitmq_management import RabbitMQManagement
-from jmsish.client.vendors import rabbitmq_queues
+from jmsish.client.vendors.rabbitmq import queues as rabbitmq_queues
 from tests.support.app import TIMEOUT
 from tests.support.declare_scenarios import QueueScenarios, TopicScenarios, WorkerScenarios
 from tests.support.docs.pages import PYTEST, run_python

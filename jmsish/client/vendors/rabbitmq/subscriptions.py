@@ -23,8 +23,8 @@ from urllib.parse import unquote
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure
 from jmsish.client.subscriptions import Subscription
-from jmsish.client.vendors.rabbitmq_management import ResourceAlarm
-from jmsish.client.vendors.rabbitmq_queues import QUORUM, SINGLE_CONSUMER, UNDESCRIBED, QueueInfo, QueueManager
+from jmsish.client.vendors.rabbitmq.management import ResourceAlarm
+from jmsish.client.vendors.rabbitmq.queues import QUORUM, SINGLE_CONSUMER, UNDESCRIBED, QueueInfo, QueueManager
 from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSSecurityError
 
 TOPIC = "x-jmsish-topic"

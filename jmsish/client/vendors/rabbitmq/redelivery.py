@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING
 
 from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
-from jmsish.client.vendors.rabbitmq_delay import has_just_waited
-from jmsish.client.vendors.rabbitmq_returns import counted_release
-from jmsish.client.vendors.rabbitmq_streams import StreamPosition, offset_of
+from jmsish.client.vendors.rabbitmq.delay import has_just_waited
+from jmsish.client.vendors.rabbitmq.returns import counted_release
+from jmsish.client.vendors.rabbitmq.streams import StreamPosition, offset_of
 from jmsish.codec import DecodeError, decode
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import bare_offset, delivery_count_of, section_at, split_header

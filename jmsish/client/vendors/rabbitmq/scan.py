@@ -15,8 +15,8 @@ from jmsish.client import links
 from jmsish.client.connection_session import ConnectionSession, ControlLink
 from jmsish.client.errors import copy_error, error_from_peer, wrap_error
 from jmsish.client.operations import Procedure, StepFuture, complete, fail
-from jmsish.client.vendors.rabbitmq_delay import RETURN_COUNTS
-from jmsish.client.vendors.rabbitmq_queues import SINGLE_CONSUMER, QueueInfo, QueueManager, queue_address, queue_name
+from jmsish.client.vendors.rabbitmq.delay import RETURN_COUNTS
+from jmsish.client.vendors.rabbitmq.queues import SINGLE_CONSUMER, QueueInfo, QueueManager, queue_address, queue_name
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import ACCEPTED, AmqpError, Modified

@@ -1,0 +1,90 @@
+"""Where a consumer of a RabbitMQ stream starts, and where it resumes.
+
+A stream keeps no state for its consumers. Each link names the offset at which it starts, and each message carries its
+own offset in an annotation.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from jmsish.codec import DecodeError
+from jmsish.codec.message import ReceivedMessage
+from jmsish.codec.states import Accepted, Modified, Rejected
+from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import Link
+from jmsish.types import Described, Symbol, ULong
+
+if TYPE_CHECKING:
+    from jmsish.client.consumer import ClientConsumer
+
+OFFSET_FILTER = Symbol("rabbitmq:stream-offset-spec")
+OFFSET_ANNOTATION = "x-stream-offset"
+
+_STREAM_CAPABILITY = "AMQP_FILTEX_PROP_V1_0"
+
+
+def is_stream(link: Link) -> bool:
+    """Return whether the broker's attach shows that the source is a stream.
+
+    RabbitMQ 4.2 offers filter expressions on streams alone. An offset annotation proves less, because a message keeps
+    it when it is forwarded to a queue.
+    """
+    return _STREAM_CAPABILITY in link.remote_offered_capabilities
+
+
+def offset_of(message: ReceivedMessage) -> int | None:
+    """Return a message's offset in its stream, if it has one."""
+    offset = message.prefix.annotations.get(OFFSET_ANNOTATION)
+    return int(offset) if isinstance(offset, int) and 0 <= offset < 1 << 63 else None
+
+
+def start_filter(consumer: ClientConsumer) -> dict[str, Any]:
+    """Return the source filter that selects the first message of a new link. Other queue types ignore it."""
+    resumed = None if consumer.stream_position is None else consumer.stream_position.rewind()
+    start = consumer.session.connection.options.rabbitmq_stream_offset if resumed is None else resumed
+    if start == "next":
+        return {}
+    return {OFFSET_FILTER: Described(OFFSET_FILTER, start if isinstance(start, str) else ULong(start))}
+
+
+class StreamPosition:
+    """Tracks the oldest message that the application has not finished with. It outlives links and connections."""
+
+    def __init__(self) -> None:
+        self._next: int | None = None
+        """The offset of the first message that the application has not received. None until a message arrives."""
+        self._received: dict[int, Delivery] = {}
+        """Received messages by offset. Finished ones are removed whenever the number has doubled."""
+        self._prune_above = 0
+
+    def on_arrival(self, delivery: Delivery) -> None:
+        """Note the first message of a link, so that it is not skipped if the link ends before it is received."""
+        if self._next is None:
+            with suppress(DecodeError):
+                self._next = offset_of(ReceivedMessage(delivery.payload))
+
+    def on_received(self, delivery: Delivery, offset: int) -> None:
+        self._next = max(self._next or 0, offset + 1)
+        if len(self._received) > self._prune_above:
+            self._prune()
+        if not delivery.remote_settled:
+            self._received[offset] = delivery
+
+    def rewind(self) -> int | None:
+        """Move back to the oldest unfinished message and return its offset, or None if no message has arrived yet."""
+        self._prune()
+        self._next = min(self._received, default=self._next)
+        self._received, self._prune_above = {}, 0
+        return self._next
+
+    def _prune(self) -> None:
+        self._received = {offset: each for offset, each in self._received.items() if not _is_finished(each)}
+        self._prune_above = 2 * len(self._received)
+
+
+def _is_finished(delivery: Delivery) -> bool:
+    """Return whether the delivery has an outcome after which a queue would not send it to this consumer again."""
+    state = delivery.state
+    return isinstance(state, (Accepted, Rejected)) or (isinstance(state, Modified) and bool(state.undeliverable_here))
