@@ -37,6 +37,7 @@ _SINCE_0_2_0 = (
     *_within("tests/integration/store", "test_embedded_store.py test_formats.py test_paths.py test_restore.py"),
     "tests/unit/message/test_json_round_trip.py",
 )
+_SINCE_0_3_0 = (*_SINCE_0_2_0, "tests/docs/test_recipes.py")
 
 _ALL = (
     Release(
@@ -103,12 +104,14 @@ _ALL = (
     Release(
         "c9e7ebd",
         "0.3.0",
-        (*_SINCE_0_2_0, "tests/docs/test_recipes.py"),
+        _SINCE_0_3_0,
         replacements={
             '"TURN_SECONDS"': '"SLICE_SECONDS"',
             # A stand-in for the relay's storage, whose interface is internal.
             "def run(self, queries, time_limit):": "def connect(self, deadlines): ...\n        def run(self, queries):",
         },
+        keyword=_TWO_VARIANTS,
     ),
+    Release("6a2b755", "0.4.0", _SINCE_0_3_0),
 )
 RELEASES = {release.commit: release for release in _ALL}
