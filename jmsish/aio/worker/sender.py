@@ -15,46 +15,14 @@ from jmsish.aio.concurrency import Lock, Semaphore
 from jmsish.aio.pool import SessionPool, SharedConnection
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
-from jmsish.aio.session_guard import SessionGuard
+from jmsish.aio.worker.client import Client, awaits_outcome, start_send, wait_for_outcome
 from jmsish.app.context import OutgoingMessage
-from jmsish.client.operations import StepFuture
-from jmsish.codec.message.forwarding import EncodedMessage
 from jmsish.destination import Destination
 from jmsish.errors import JMSError, OperationTimeoutError, ResourceAllocationError
-from jmsish.modes import DeliveryMode
 
-_ALL_MODES = tuple(DeliveryMode)
 _MAX_PRODUCERS = 128  # RabbitMQ allows 256 links in a session
 _SPARE_SESSIONS = 4
 _TRIAL_SECONDS = 1.0
-
-
-async def start_send(producer: MessageProducer, send: OutgoingMessage, is_confirmed: bool = True) -> Future[Any] | None:
-    """Send without waiting for the broker. Return the future of the outcome, if ``is_confirmed`` is set."""
-    if isinstance(send.content, EncodedMessage):
-        outcome: Future[Any] = StepFuture()
-        await producer._session._driver.run(producer._core.send(send.content.body, outcome))
-        return outcome
-    producer._core.blocking_modes = _ALL_MODES if is_confirmed else ()
-    outcomes = producer._pending_outcomes = []
-    try:
-        await producer.send(send.content, **send.options)
-    except Exception:
-        if not outcomes:  # a send whose write timed out is still on its way, and has an outcome to wait for
-            raise
-    return outcomes[0] if outcomes else None
-
-
-class _NoGuard(SessionGuard):
-    """Lets units use the session at the same time. They share no producer, and the driver guards the rest."""
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, *exc_info: Any) -> None:
-        pass
-
-    async def __aexit__(self, *exc_info: Any) -> None: ...  # asyncio only
 
 
 class _SharedProducer:
@@ -87,9 +55,7 @@ class SharedSender:
                 if self._session is not None:
                     with suppress(JMSError):
                         await self._session.close()
-                session = await (await self._connection.get()).create_session()
-                session._exclusive = _NoGuard()
-                self._session = session
+                self._session = await Client(await self._connection.get()).create_shared_session()
             return self._session
         finally:
             self._opening.release()
@@ -132,10 +98,10 @@ class SharedSender:
         except (OperationTimeoutError, ResourceAllocationError):
             return None
         try:
-            outcome, driver = await start_send(await spare.producer(send.destination), send), spare.session._driver
+            outcome = await start_send(await spare.producer(send.destination), send)
             assert outcome is not None
             with suppress(JMSError):  # the caller reads the outcome
-                await driver.wait(outcome, driver.time() + min(self._timeout, _TRIAL_SECONDS))
+                await wait_for_outcome(spare.session, outcome, min(self._timeout, _TRIAL_SECONDS))
             target.is_permitted = not spare.session.is_closed
             return outcome
         finally:
@@ -146,7 +112,7 @@ class SharedSender:
         for destination, target in list(self._targets.items()) if len(self._targets) > _MAX_PRODUCERS else ():
             if len(self._targets) > _MAX_PRODUCERS and await target.lock.acquire(0):
                 try:
-                    if self._targets.get(destination) is target and not _awaits_outcome(target.producer):
+                    if self._targets.get(destination) is target and not awaits_outcome(target.producer):
                         del self._targets[destination]
                         await self._detach(target)
                 finally:
@@ -158,9 +124,3 @@ class SharedSender:
         if producer is not None:
             with suppress(JMSError):
                 await producer.close()
-
-
-def _awaits_outcome(producer: MessageProducer | None) -> bool:
-    if producer is None or (link := producer._core.link) is None:
-        return False
-    return bool(link.unsent or producer._session._driver.call(producer._core._unsettled_sends))

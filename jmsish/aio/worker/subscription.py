@@ -9,7 +9,7 @@ import logging
 import re
 from contextlib import suppress
 
-from jmsish.aio.connection import Connection
+from jmsish.aio.worker.client import Client, read_link_name
 from jmsish.app.routing import Listener, Source
 from jmsish.client.vendors.subscription_lookup import StoredSubscription, look_up_subscription
 from jmsish.destination import Destination, Queue
@@ -27,7 +27,7 @@ class BacklogAtRisk(IllegalStateError):
     """Subscribing would discard messages."""
 
 
-async def protect_backlog(connection: Connection, source: Source) -> str | None:
+async def protect_backlog(client: Client, source: Source) -> str | None:
     """Return the selector with which to attach to a durable subscription.
 
     Raises:
@@ -35,7 +35,7 @@ async def protect_backlog(connection: Connection, source: Source) -> str | None:
     """
     name = source.subscription
     assert name is not None
-    if source.selector is not None and not connection._core.profile.has(SELECTORS):
+    if source.selector is not None and not client.profile.has(SELECTORS):
         return source.selector  # subscribing is refused
 
     def is_same(stored: StoredSubscription) -> bool:
@@ -43,7 +43,7 @@ async def protect_backlog(connection: Connection, source: Source) -> str | None:
         return has_same_selector and stored.topic == source.destination and not stored.no_local
 
     try:
-        stored = await connection._driver.run(look_up_subscription(connection._core, name, source.destination, is_same))
+        stored = await client.run(look_up_subscription(client.core, name, source.destination, is_same))
     except UnsupportedFeatureError as error:
         _log.warning(
             "cannot check the subscription %r, so a changed topic or selector discards its messages: %s", name, error
@@ -66,17 +66,17 @@ async def protect_backlog(connection: Connection, source: Source) -> str | None:
     return source.selector
 
 
-async def warn_of_stranded_retries(connection: Connection, listener: Listener) -> None:
+async def warn_of_stranded_retries(client: Client, listener: Listener) -> None:
     """Warn if a subscription whose listener does not requeue has a retry queue, from a version that did."""
-    queue, core = listener.facts.retry_queue, connection._core
+    queue = listener.facts.retry_queue
     assert queue is not None
     is_stranded = False
     with suppress(JMSError):  # the user may lack the permission to ask
-        if core.declarer is not None:  # retries may be in the delay queues, so even an empty queue matters
-            info = await connection._driver.run(core.declare(lambda declarer: declarer.queues.find(queue.name)))
+        if client.declares:  # retries may be in the delay queues, so even an empty queue matters
+            info = await client.declare(lambda declarer: declarer.queues.find(queue.name))
             is_stranded = info is not None
-        elif core.profile.name == "jmsish" and core.is_direct:
-            is_stranded = await _has_messages(connection, queue)
+        elif client.profile.name == "jmsish" and client.core.is_direct:
+            is_stranded = await _has_messages(client, queue)
     if is_stranded:
         _log.warning(
             "%s does not read %s, where retry='requeue' may have left messages: run it with that setting until no "
@@ -85,15 +85,16 @@ async def warn_of_stranded_retries(connection: Connection, listener: Listener) -
         )
 
 
-async def _has_messages(connection: Connection, queue: Destination) -> bool:
+async def _has_messages(client: Client, queue: Destination) -> bool:
     """Ask the bundled broker's management node, since a consumer would create the queue."""
-    async with await connection.create_session() as session:
-        node, request = Queue("$management"), ObjectMessage({})
+    async with await client.connection.create_session() as session:
+        node = Queue("$management")
+        request = ObjectMessage({})
         consumer = await session.create_consumer(node)
-        if (link := consumer._core.link) is None:
+        if (link_name := read_link_name(consumer)) is None:
             return False
-        request.jms_reply_to = Queue(link.name)  # the link's name is also its target address
+        request.jms_reply_to = Queue(link_name)  # the link's name is also its target address
         producer = await session.create_producer(node)
         await producer.send(request, properties={"operation": "READ", "type": "queue", "name": queue.name})
-        response = await consumer.receive(connection._core.options.request_timeout)
+        response = await consumer.receive(client.options.request_timeout)
         return response is not None and isinstance(response.body, dict) and bool(response.body.get("depth"))

@@ -10,18 +10,16 @@ from contextvars import ContextVar
 from functools import partial
 from time import monotonic
 
-from jmsish._api.deadline import Deadline
 from jmsish.aio.concurrency import Event, Semaphore, Task
-from jmsish.aio.connection import Connection
 from jmsish.aio.pool import SharedConnection
+from jmsish.aio.worker.client import Client, close_without_waiting
 from jmsish.aio.worker.isolation import IsolationLock
-from jmsish.aio.worker.receiver import Subscriber
 from jmsish.aio.worker.sender import SharedSender
+from jmsish.aio.worker.subscriber import Subscriber
 from jmsish.aio.worker.subscription import warn_of_stranded_retries
 from jmsish.aio.worker.unit import SLOW_HANDLER_SECONDS, Observer, Unit
 from jmsish.app.routing import Dispatcher, Source
 from jmsish.app.settings import ConnectionSettings
-from jmsish.errors import JMSError
 
 _log = logging.getLogger("jmsish.app")
 
@@ -89,13 +87,12 @@ class UnitSupervisor:
             self.units.append(unit)
             self._watched += [unit] * _needs_watching(subscriber.dispatcher)
 
-    def fit_into_session_limit(self, connection: Connection) -> None:
+    def fit_into_session_limit(self, client: Client) -> None:
         """Retire the transacted units for which the broker has no session. Every source keeps one."""
         if not any(unit.transacted for unit in self.units):  # the units of a source share one session anyway
             return
-        engine = connection._core.engine
         # The client has sessions of its own, and one must stay free for replies.
-        available = engine.session_limit - (len(engine.sessions) - len(connection._core.sessions)) - 1
+        available = client.session_limit - client.count_own_sessions() - 1
         with self._session_limit_lock:
             units = [unit for unit in self.units if not unit.is_retired]
             units.sort(key=lambda unit: (unit.index > 0, unit.subscriber.reads_retries, unit.index))
@@ -108,14 +105,14 @@ class UnitSupervisor:
             _log.warning(
                 "the broker's limit is %d sessions, so only %d of %d units of concurrency run: lower the concurrency, "
                 "run several workers, or raise the broker's limit",
-                *(engine.session_limit, len(units) - len(surplus), len(units)),
+                *(client.session_limit, len(units) - len(surplus), len(units)),
             )
 
-    def check_retry_queue(self, subscriber: Subscriber, connection: Connection) -> None:
+    def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None:
         """Look for retries that no listener reads. That is done aside, because a broker in alarm does not answer."""
         dispatcher = subscriber.dispatcher
         if dispatcher.source.subscription is not None and dispatcher.retry_queue is None:
-            check = partial(warn_of_stranded_retries, connection, dispatcher.default_listener)
+            check = partial(warn_of_stranded_retries, client, dispatcher.default_listener)
             with suppress(RuntimeError):
                 self._checks.append(Task(check, "jmsish retry queue check"))
 
@@ -144,10 +141,8 @@ class UnitSupervisor:
             self.stopping.set()
             for unit in self.units:
                 unit.started.set()
-            connection = self.connection._connection
-            if connection is not None and any(unit.close_timed_out for unit in self.units):
-                with suppress(JMSError):  # the broker has had its close_timeout
-                    await connection._close(Deadline(connection._core, 0.0))
+            if any(unit.close_timed_out for unit in self.units):  # the broker has had its close_timeout
+                await close_without_waiting(self.connection)
             await self.connection.close()
             for check in self._checks:
                 await check.join()

@@ -11,16 +11,18 @@ import logging
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
+from operator import methodcaller
 from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
 from jmsish.aio.concurrency import Event, HandlerRunner, Semaphore, call_observer
-from jmsish.aio.connection import Connection
 from jmsish.aio.pool import SharedConnection
+from jmsish.aio.worker.client import Client
+from jmsish.aio.worker.committer import AcknowledgingCommitter, CommitRefused, Committer, TransactedCommitter
 from jmsish.aio.worker.isolation import IsolationLock
-from jmsish.aio.worker.receiver import Abandoned, Receiver, Subscriber
+from jmsish.aio.worker.receiver import Abandoned, Receiver
 from jmsish.aio.worker.sender import SharedSender
-from jmsish.aio.worker.session import CommitRefused, WorkerSession
+from jmsish.aio.worker.subscriber import Subscriber
 from jmsish.aio.worker.subscription import BacklogAtRisk
 from jmsish.app.batching import BatchSizer
 from jmsish.app.context import ListenerContext
@@ -74,9 +76,9 @@ class Shared(Protocol):
 
     def add_retry_unit(self, subscriber: Subscriber, index: int) -> None: ...
 
-    def fit_into_session_limit(self, connection: Connection) -> None: ...
+    def fit_into_session_limit(self, client: Client) -> None: ...
 
-    def check_retry_queue(self, subscriber: Subscriber, connection: Connection) -> None: ...
+    def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None: ...
 
 
 class Unit:
@@ -90,7 +92,7 @@ class Unit:
 
     _runner: HandlerRunner
     _receiver: Receiver
-    _session: WorkerSession
+    _committer: Committer
     _batch: BatchSizer
 
     def __init__(self, shared: Shared, subscriber: Subscriber, index: int) -> None:
@@ -207,19 +209,24 @@ class Unit:
 
     async def _consume(self) -> None:
         shared = self._shared
-        connection = await shared.connection.get()
+        client = Client(await shared.connection.get())
         try:
-            receiver = self._receiver = await self.subscriber.open(connection)
+            receiver = self._receiver = await self.subscriber.open(client)
         except ResourceAllocationError as error:
             if isinstance(error.__cause__, PeerLimitError):
-                shared.fit_into_session_limit(connection)
+                shared.fit_into_session_limit(client)
             raise
-        timeout, max_prefetch = shared.connection.settings.timeout, connection._core.profile.default_prefetch
+        timeout, max_prefetch = (
+            client.options.send_timeout or shared.connection.settings.timeout,
+            client.profile.default_prefetch,
+        )
         self._batch = BatchSizer(self._dispatcher.flow, self._state, self.transacted, max_prefetch)
-        session = WorkerSession(receiver, self._state, shared.sender, self._stopping, timeout, self._on_blocked)
-        self._session = session
+        session = (TransactedCommitter if self.transacted else AcknowledgingCommitter)(
+            client, receiver, self._state, shared.sender, self._stopping, timeout, self._on_blocked
+        )
+        self._committer = session
         try:
-            await self._prepare(connection)
+            await self._prepare(client)
             while not self._is_ending():
                 await self._process_next()
         except CommitRefused as refusal:
@@ -232,7 +239,7 @@ class Unit:
             unfinished, self._jobs = [job for job in self._jobs if not job.is_committed], []
             self.close_timed_out = not await session.close(unfinished)
 
-    async def _prepare(self, connection: Connection) -> None:
+    async def _prepare(self, client: Client) -> None:
         is_first_time = not self._has_subscribed
         if is_first_time:
             if not self.transacted:
@@ -243,7 +250,7 @@ class Unit:
             _log.info("%s is listening on %s", names, self._source.destination)
             if is_first_time:
                 self._warn_of_duplicates()
-                self._shared.check_retry_queue(self.subscriber, connection)
+                self._shared.check_retry_queue(self.subscriber, client)
         self._has_subscribed, self._problem = True, None
         self.started.set()
 
@@ -257,7 +264,7 @@ class Unit:
 
     async def _prepare_targets(self) -> None:
         """Check and declare where failed messages go. No unit of the dispatcher handles a message before that."""
-        dispatcher, session = self._dispatcher, self._session
+        dispatcher, session = self._dispatcher, self._committer
         while not await self._shared.preparation_lock.acquire(_CHECK_SECONDS):
             self._check_wanted()
         try:
@@ -266,7 +273,7 @@ class Unit:
                     delays = [delay for listener in self._counters for delay in listener.policy.requeue_delays]
                     await session.check_requeue(dispatcher.retry_queue, delays)
                 for listener in self._counters:
-                    await session.declare_target(listener.settings.dead_letter)
+                    await session.client.declare(methodcaller("prepare_target", listener.settings.dead_letter))
                 dispatcher.has_targets = True
         finally:
             self._shared.preparation_lock.release()
@@ -292,7 +299,7 @@ class Unit:
 
     def _take(self, message: Message, delivery: Delivery) -> Job:
         listener = self._only_listener or self._dispatcher.find_listener(message)
-        job = Job(message, delivery, listener, self._session.core, self._state)
+        job = Job(message, delivery, listener, self._committer.client.core, self._state)
         self._jobs.append(job)
         return job
 
@@ -384,19 +391,18 @@ class Unit:
 
     async def _attempt(self, job: Job, *, careful: bool) -> bool:
         """Call the handler unless it has already succeeded, and start the sends. Return whether all that was done."""
-        session, is_sent = self._session, False
+        session, is_sent = self._committer, False
         if job.needs_handler and not await self._begin_call(job):
             return False
         is_sending = not job.needs_handler
         try:
-            with session.consumer.processing(job.message):
+            with session.receiver.consumer.processing(job.message):
                 if is_sending:
                     job.capture_variables()
                 else:
                     is_sending = await self._call_handler(job)
-                if is_sending and session.has_room_for(job):
-                    await session.send(job, pipelined=self._batch.is_automatic and not careful, careful=careful)
-                    is_sent = True
+                if is_sending:
+                    is_sent = await session.send(job, pipelined=self._batch.is_automatic, careful=careful)
         except Abandoned:
             raise
         except Exception as error:
@@ -443,7 +449,7 @@ class Unit:
         await self._wakeup.wait(seconds)
         self._wakeup = Event()
         self._check_wanted()
-        self._session.check(job)
+        self._committer.check(job)
 
     async def _call_handler(self, job: Job) -> bool:
         """Put the handler's sends into the job. Return False if they must wait, because an early commit has failed."""
@@ -517,7 +523,7 @@ class Unit:
 
     async def _commit(self, requests_next: bool = False) -> None:
         """Commit the messages whose sends have been started, and finish those that succeed."""
-        error = await self._session.commit(requests_next)
+        error = await self._committer.commit(requests_next)
         jobs = self._jobs
         if error is not None:
             jobs[0].record_send_error(error)
@@ -528,7 +534,7 @@ class Unit:
             if self._problem is not None:
                 self._resume()
             if (reply := job.reply) is not None:
-                await self._session.send_reply(job, reply)
+                await self._committer.send_reply(job, reply)
             removal, counters = job.removal, self._counters[job.listener]
             if removal is not None and removal.action is Action.REQUEUE:
                 counters.retried += 1
@@ -557,7 +563,7 @@ class Unit:
     async def _resolve(self, job: Job) -> None:
         """Work on the oldest message in hand, alone, until it is committed."""
         while not job.is_committed:
-            self._session.check(job)
+            self._committer.check(job)
             if job.failure is not None:
                 await self._act_on(job)
             await self._attempt(job, careful=True)
@@ -609,4 +615,4 @@ class Unit:
         self._check_wanted()
         if await self._stopping.wait(seconds):
             raise Abandoned
-        self._session.check(job)
+        self._committer.check(job)

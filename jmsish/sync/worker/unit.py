@@ -12,6 +12,7 @@ import logging
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
+from operator import methodcaller
 from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
@@ -31,12 +32,13 @@ from jmsish.errors import (
 )
 from jmsish.message import Message
 from jmsish.sync.concurrency import Event, HandlerRunner, Semaphore, call_observer
-from jmsish.sync.connection import Connection
 from jmsish.sync.pool import SharedConnection
+from jmsish.sync.worker.client import Client
+from jmsish.sync.worker.committer import AcknowledgingCommitter, CommitRefused, Committer, TransactedCommitter
 from jmsish.sync.worker.isolation import IsolationLock
-from jmsish.sync.worker.receiver import Abandoned, Receiver, Subscriber
+from jmsish.sync.worker.receiver import Abandoned, Receiver
 from jmsish.sync.worker.sender import SharedSender
-from jmsish.sync.worker.session import CommitRefused, WorkerSession
+from jmsish.sync.worker.subscriber import Subscriber
 from jmsish.sync.worker.subscription import BacklogAtRisk
 
 _log = logging.getLogger("jmsish.app")
@@ -75,9 +77,9 @@ class Shared(Protocol):
 
     def add_retry_unit(self, subscriber: Subscriber, index: int) -> None: ...
 
-    def fit_into_session_limit(self, connection: Connection) -> None: ...
+    def fit_into_session_limit(self, client: Client) -> None: ...
 
-    def check_retry_queue(self, subscriber: Subscriber, connection: Connection) -> None: ...
+    def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None: ...
 
 
 class Unit:
@@ -91,7 +93,7 @@ class Unit:
 
     _runner: HandlerRunner
     _receiver: Receiver
-    _session: WorkerSession
+    _committer: Committer
     _batch: BatchSizer
 
     def __init__(self, shared: Shared, subscriber: Subscriber, index: int) -> None:
@@ -208,19 +210,24 @@ class Unit:
 
     def _consume(self) -> None:
         shared = self._shared
-        connection = shared.connection.get()
+        client = Client(shared.connection.get())
         try:
-            receiver = self._receiver = self.subscriber.open(connection)
+            receiver = self._receiver = self.subscriber.open(client)
         except ResourceAllocationError as error:
             if isinstance(error.__cause__, PeerLimitError):
-                shared.fit_into_session_limit(connection)
+                shared.fit_into_session_limit(client)
             raise
-        timeout, max_prefetch = shared.connection.settings.timeout, connection._core.profile.default_prefetch
+        timeout, max_prefetch = (
+            client.options.send_timeout or shared.connection.settings.timeout,
+            client.profile.default_prefetch,
+        )
         self._batch = BatchSizer(self._dispatcher.flow, self._state, self.transacted, max_prefetch)
-        session = WorkerSession(receiver, self._state, shared.sender, self._stopping, timeout, self._on_blocked)
-        self._session = session
+        session = (TransactedCommitter if self.transacted else AcknowledgingCommitter)(
+            client, receiver, self._state, shared.sender, self._stopping, timeout, self._on_blocked
+        )
+        self._committer = session
         try:
-            self._prepare(connection)
+            self._prepare(client)
             while not self._is_ending():
                 self._process_next()
         except CommitRefused as refusal:
@@ -233,7 +240,7 @@ class Unit:
             unfinished, self._jobs = [job for job in self._jobs if not job.is_committed], []
             self.close_timed_out = not session.close(unfinished)
 
-    def _prepare(self, connection: Connection) -> None:
+    def _prepare(self, client: Client) -> None:
         is_first_time = not self._has_subscribed
         if is_first_time:
             if not self.transacted:
@@ -244,7 +251,7 @@ class Unit:
             _log.info("%s is listening on %s", names, self._source.destination)
             if is_first_time:
                 self._warn_of_duplicates()
-                self._shared.check_retry_queue(self.subscriber, connection)
+                self._shared.check_retry_queue(self.subscriber, client)
         self._has_subscribed, self._problem = True, None
         self.started.set()
 
@@ -258,7 +265,7 @@ class Unit:
 
     def _prepare_targets(self) -> None:
         """Check and declare where failed messages go. No unit of the dispatcher handles a message before that."""
-        dispatcher, session = self._dispatcher, self._session
+        dispatcher, session = self._dispatcher, self._committer
         while not self._shared.preparation_lock.acquire(_CHECK_SECONDS):
             self._check_wanted()
         try:
@@ -267,7 +274,7 @@ class Unit:
                     delays = [delay for listener in self._counters for delay in listener.policy.requeue_delays]
                     session.check_requeue(dispatcher.retry_queue, delays)
                 for listener in self._counters:
-                    session.declare_target(listener.settings.dead_letter)
+                    session.client.declare(methodcaller("prepare_target", listener.settings.dead_letter))
                 dispatcher.has_targets = True
         finally:
             self._shared.preparation_lock.release()
@@ -293,7 +300,7 @@ class Unit:
 
     def _take(self, message: Message, delivery: Delivery) -> Job:
         listener = self._only_listener or self._dispatcher.find_listener(message)
-        job = Job(message, delivery, listener, self._session.core, self._state)
+        job = Job(message, delivery, listener, self._committer.client.core, self._state)
         self._jobs.append(job)
         return job
 
@@ -385,19 +392,18 @@ class Unit:
 
     def _attempt(self, job: Job, *, careful: bool) -> bool:
         """Call the handler unless it has already succeeded, and start the sends. Return whether all that was done."""
-        session, is_sent = self._session, False
+        session, is_sent = self._committer, False
         if job.needs_handler and not self._begin_call(job):
             return False
         is_sending = not job.needs_handler
         try:
-            with session.consumer.processing(job.message):
+            with session.receiver.consumer.processing(job.message):
                 if is_sending:
                     job.capture_variables()
                 else:
                     is_sending = self._call_handler(job)
-                if is_sending and session.has_room_for(job):
-                    session.send(job, pipelined=self._batch.is_automatic and not careful, careful=careful)
-                    is_sent = True
+                if is_sending:
+                    is_sent = session.send(job, pipelined=self._batch.is_automatic, careful=careful)
         except Abandoned:
             raise
         except Exception as error:
@@ -444,7 +450,7 @@ class Unit:
         self._wakeup.wait(seconds)
         self._wakeup = Event()
         self._check_wanted()
-        self._session.check(job)
+        self._committer.check(job)
 
     def _call_handler(self, job: Job) -> bool:
         """Put the handler's sends into the job. Return False if they must wait, because an early commit has failed."""
@@ -518,7 +524,7 @@ class Unit:
 
     def _commit(self, requests_next: bool = False) -> None:
         """Commit the messages whose sends have been started, and finish those that succeed."""
-        error = self._session.commit(requests_next)
+        error = self._committer.commit(requests_next)
         jobs = self._jobs
         if error is not None:
             jobs[0].record_send_error(error)
@@ -529,7 +535,7 @@ class Unit:
             if self._problem is not None:
                 self._resume()
             if (reply := job.reply) is not None:
-                self._session.send_reply(job, reply)
+                self._committer.send_reply(job, reply)
             removal, counters = job.removal, self._counters[job.listener]
             if removal is not None and removal.action is Action.REQUEUE:
                 counters.retried += 1
@@ -558,7 +564,7 @@ class Unit:
     def _resolve(self, job: Job) -> None:
         """Work on the oldest message in hand, alone, until it is committed."""
         while not job.is_committed:
-            self._session.check(job)
+            self._committer.check(job)
             if job.failure is not None:
                 self._act_on(job)
             self._attempt(job, careful=True)
@@ -610,4 +616,4 @@ class Unit:
         self._check_wanted()
         if self._stopping.wait(seconds):
             raise Abandoned
-        self._session.check(job)
+        self._committer.check(job)

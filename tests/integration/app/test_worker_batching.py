@@ -123,7 +123,7 @@ def test_client_forgets_committed_deliveries(app, broker, profile):
     fill(broker, 50)
     with worker:
         wait_for(lambda: worker.health.processed == 50)
-        consumer = worker._supervisor.units[0]._session.consumer._core
+        consumer = worker._supervisor.units[0]._receiver.consumer._core
         wait_for(lambda: not consumer.session.engine_session.incoming)
         assert consumer.unsettled == 0
 
@@ -161,7 +161,7 @@ def test_batch_stays_within_the_transaction_limit_of_service_bus(broker, monkeyp
 
     @worker.listener("in", batch_size="auto")
     def handle(body: str, context):
-        sizes.append(3 * len(worker._supervisor.units[0]._session._sent))
+        sizes.append(3 * len(worker._supervisor.units[0]._committer._sent))
         for _ in range(2):
             context.send("out", body)
 

@@ -1,0 +1,117 @@
+"""What the worker needs from a connection or a producer beyond the public API. ``receiver`` has that for consumers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import Any, TypeVar
+
+from jmsish._api.deadline import Deadline
+from jmsish.aio.connection import Connection
+from jmsish.aio.consumer import MessageConsumer
+from jmsish.aio.pool import SharedConnection
+from jmsish.aio.producer import MessageProducer
+from jmsish.aio.session import Session
+from jmsish.aio.session_guard import SessionGuard
+from jmsish.app.context import OutgoingMessage
+from jmsish.client.operations import Procedure, StepFuture
+from jmsish.client.vendors import vendor_of
+from jmsish.client.vendors.rabbitmq_declare import Declarer
+from jmsish.codec.message.forwarding import EncodedMessage
+from jmsish.destination import Destination
+from jmsish.errors import JMSError
+from jmsish.modes import DeliveryMode
+
+_T = TypeVar("_T")
+_ALL_MODES = tuple(DeliveryMode)
+
+
+class Client:
+    """An open connection, and the traits of its present broker."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.core = core = connection._core
+        """The connection's state, for the functions of ``jmsish.client`` and ``jmsish.app``."""
+        self.run = connection._driver.run
+        self.options = core.options
+        self.profile = core.profile
+        self.vendor = vendor_of(core.profile)
+        self.declares = core.declarer is not None
+        self.session_limit = core.engine.session_limit
+
+    def count_own_sessions(self) -> int:
+        return len(self.core.engine.sessions) - len(self.core.sessions)
+
+    async def declare(self, request: Callable[[Declarer], Procedure[_T]]) -> _T | None:
+        """Make a request if the ``declare`` option applies."""
+        return await self.run(self.core.declare(request))
+
+    def abandon_send(self, outcome: Future[Any]) -> None:
+        self.connection._driver.call(self.core.abandon_send, outcome)
+
+    async def create_shared_session(self) -> Session:
+        session = await self.connection.create_session()
+        session._exclusive = _NoGuard()
+        return session
+
+
+async def start_send(producer: MessageProducer, send: OutgoingMessage, is_confirmed: bool = True) -> Future[Any] | None:
+    """Send without waiting for the broker. Return the future of the outcome, if ``is_confirmed`` is set."""
+    if isinstance(send.content, EncodedMessage):
+        outcome: Future[Any] = StepFuture()
+        await producer._session._driver.run(producer._core.send(send.content.body, outcome))
+        return outcome
+    producer._core.blocking_modes = _ALL_MODES if is_confirmed else ()
+    outcomes = producer._pending_outcomes = []
+    try:
+        await producer.send(send.content, **send.options)
+    except Exception:
+        if not outcomes:  # a send whose write timed out is still on its way, and has an outcome to wait for
+            raise
+    return outcomes[0] if outcomes else None
+
+
+class _NoGuard(SessionGuard):
+    """Lets units use the session at the same time. They share no producer, and the driver guards the rest."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *exc_info: Any) -> None:
+        pass
+
+    async def __aexit__(self, *exc_info: Any) -> None: ...  # asyncio only
+
+
+def awaits_outcome(producer: MessageProducer | None) -> bool:
+    if producer is None or (link := producer._core.link) is None:
+        return False
+    return bool(link.unsent or producer._session._driver.call(producer._core._unsettled_sends))
+
+
+async def wait_for_outcome(session: Session, outcome: Future[Any], seconds: float) -> None:
+    await session._driver.wait(outcome, session._driver.time() + seconds)
+
+
+def check_delay(producer: MessageProducer, queue: Destination) -> None:
+    producer._core.check_delay(queue)
+
+
+def read_link_name(consumer: MessageConsumer) -> str | None:
+    return None if (link := consumer._core.link) is None else link.name
+
+
+async def close_session(session: Session) -> bool:
+    """Return False if the broker did not respond in time."""
+    deadline = Deadline.for_close(session._core.connection)
+    with suppress(JMSError):
+        await session._close(deadline, callback_deadline=deadline)
+    return deadline.remaining() != 0
+
+
+async def close_without_waiting(shared: SharedConnection) -> None:
+    if (connection := shared._connection) is not None:
+        with suppress(JMSError):
+            await connection._close(Deadline(connection._core, 0.0))

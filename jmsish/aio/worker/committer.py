@@ -1,0 +1,359 @@
+"""Sends the output of a unit's messages, and commits both.
+
+A received message is only *held* until the broker has accepted its sends (see ``jmsish.client.held``). A failed send or
+commit therefore discards the sends and nothing else, and the unit can repeat them without calling the handler again.
+"""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass
+from time import monotonic
+from typing import Any
+
+from jmsish.aio.concurrency import Event
+from jmsish.aio.pool import CachingSession
+from jmsish.aio.worker.client import Client, check_delay, start_send, wait_for_outcome
+from jmsish.aio.worker.receiver import Abandoned, Receiver
+from jmsish.aio.worker.sender import SharedSender
+from jmsish.app.context import OutgoingMessage
+from jmsish.app.job import Job
+from jmsish.app.listener_state import ListenerState
+from jmsish.app.policy import is_unwanted
+from jmsish.client.errors import error_for_outcome
+from jmsish.client.vendors.subscription_lookup import may_name_subscription
+from jmsish.destination import Destination
+from jmsish.errors import JMSError, OperationTimeoutError, TransactionRolledBackError, UnsupportedFeatureError
+from jmsish.modes import DeliveryMode
+
+_STOP_POLL_SECONDS = 0.6  # the asyncio driver needs no timer for a wait this long that ends early
+_BATCH_PATIENCE_SECONDS = 2.0  # giving up on a batch costs only a repeat of its sends
+
+
+class CommitRefused(Abandoned):
+    """The broker has refused the commit of a single message, and has taken that message back."""
+
+    def __init__(self, job: Job, error: JMSError) -> None:
+        self.job = job
+        self.error = error
+
+
+@dataclass
+class Committer(ABC):
+    """Finishes a unit's messages, from one subscription until it fails or the worker stops.
+
+    Args:
+        client: The connection.
+        receiver: Where the messages come from. If its session is transacted, the sends use it too.
+        state: The listener's state, which has its batch limit.
+        sender: Makes the sends that are outside a transaction.
+        stopping: Set when the worker stops.
+        timeout: Seconds after which an unconfirmed send counts as blocked.
+        on_blocked: Called now and then while a send is blocked. It returns whether the message has waited too long.
+    """
+
+    client: Client
+    receiver: Receiver
+    state: ListenerState
+    sender: SharedSender
+    stopping: Event
+    timeout: float
+    on_blocked: Callable[[Job, JMSError], bool]
+
+    def __post_init__(self) -> None:
+        self._held = self.receiver.held
+        self._producers = CachingSession(self.receiver.session)
+        self._sent: list[Job] = []  # those whose sends have all been started since the last commit
+        self._pending: list[tuple[Job, OutgoingMessage, Future[Any]]] = []
+        self._is_abandoned = False
+
+    async def check_requeue(self, queue: Destination, delays: Sequence[float]) -> None:
+        """Raise ``UnsupportedFeatureError`` unless the broker takes delayed copies for the queue."""
+        try:
+            if self.client.declares:
+                await self.client.declare(lambda declarer: declarer.prepare_retries(queue, delays))
+            elif (refusal := self.client.vendor.requeue_refusal) is not None:
+                raise UnsupportedFeatureError(refusal)
+            elif await self.client.run(may_name_subscription(self.client.core, queue)):
+                raise UnsupportedFeatureError("its address is a topic, so Artemis would drop the copies")
+            else:
+                check_delay(await self._producers.producer(queue), queue)
+        except UnsupportedFeatureError as error:
+            raise UnsupportedFeatureError(f"cannot requeue to {queue}: {error}; use retry='hold'") from error
+
+    def check(self, job: Job) -> None:
+        """Raise ``Abandoned`` if the message can no longer be committed."""
+        if self._is_abandoned or not self._held.holds(job.delivery):
+            raise Abandoned
+
+    @abstractmethod
+    async def send(self, job: Job, *, pipelined: bool, careful: bool) -> bool:
+        """Start a job's sends, or return False if the batch has no room for them. ``commit`` must follow in any case.
+
+        Args:
+            job: The job, whose handler has succeeded or which has a replacement.
+            pipelined: Whether, without a transaction, a send may start before the last one is confirmed.
+            careful: Whether to learn each send's outcome even if the commit alone would report a refusal.
+        """
+
+    @abstractmethod
+    async def commit(self, requests_next: bool) -> Exception | None:
+        """Commit the jobs whose sends succeed, and mark them. Return the error of a job that was sent alone.
+
+        Args:
+            requests_next: Whether to ask for one more message together with the commit, which saves a round trip.
+        """
+
+    @abstractmethod
+    async def _start(self, job: Job, send: OutgoingMessage) -> Future[Any] | None:
+        """Start a send. Return its outcome, or None if there is none to wait for."""
+
+    @abstractmethod
+    async def _finish(self, job: Job, send: OutgoingMessage, error: Exception | None) -> Exception | None:
+        """Act on the outcome of a send, and return the error that remains."""
+
+    async def _start_sends(self, job: Job, confirms_each: bool) -> None:
+        if not self._held.holds(job.delivery):  # it has gone back to the broker, so its output must not be sent
+            raise Abandoned
+        for send in tuple(job.unsent):
+            try:
+                if (outcome := await self._start(job, send)) is not None:
+                    self._pending.append((job, send, outcome))
+            except Exception as error:
+                if not self._drop_unwanted(job, send, error):
+                    raise
+            if confirms_each and (failure := await self._confirm()):
+                raise failure
+        self._sent.append(job)
+
+    def _has_single_job(self) -> bool:
+        # A job whose last send raised is not in _sent, but its earlier sends may be pending.
+        return len(self._sent) == 1 and (not self._pending or self._pending[-1][0] is self._sent[0])
+
+    async def send_reply(self, job: Job, reply: OutgoingMessage) -> None:
+        """Send a reply outside the transaction. A requester that has gone is no failure."""
+        error: Exception | None
+        for _ in range(2):
+            try:
+                outcome = await self.sender.send(reply)
+                await self._wait_briefly(outcome, self.timeout)
+                error = self._read_outcome(reply, outcome)
+            except (JMSError, ValueError) as failure:
+                error = failure
+            if not _has_ended_session(error):
+                break
+        if error is not None:
+            _log_lost_reply(job, reply, error)
+
+    def _drop_unwanted(self, job: Job, send: OutgoingMessage, error: Exception) -> bool:
+        """Drop a failed send, and return True, if no one is there to want it. A dead letter is always wanted."""
+        if send is job.backup:  # the application has not asked for it, so it must not hold up the listener
+            text = "cannot keep a copy of %s in %s, so it is lost if %s has no subscriber: %s"
+            job.log(logging.WARNING, text, job, send.destination, job.listener.settings.dead_letter, error)
+            job.finish_send(send)
+            return True
+        if job.removal is not None or not is_unwanted(job.message, send.destination, error):
+            return False
+        job.finish_send(send)
+        if send.destination.is_temporary or send.destination == job.message.jms_reply_to:
+            _log_lost_reply(job, send, error)
+        return True
+
+    async def _confirm(self, is_batch: bool = False) -> Exception | None:
+        """Wait for the pending sends, and return the first error."""
+        pending, self._pending = self._pending, []
+        first: Exception | None = None
+        has_given_up = False
+        for job, send, outcome in pending:
+            if not outcome.done() and not has_given_up:
+                has_given_up = not await self._wait_for(job, send, outcome, is_batch)
+            error = await self._finish(job, send, self._read_outcome(send, outcome))
+            if error is not None and not self._drop_unwanted(job, send, error):
+                first = first or error
+        return first
+
+    def _read_outcome(self, send: OutgoingMessage, outcome: Future[Any]) -> Exception | None:
+        """Return the error of a send. One that has no outcome yet is given up."""
+        if not outcome.done():
+            self.client.abandon_send(outcome)
+            return self._blocked_error(send)
+        try:
+            return error_for_outcome(outcome.result())
+        except JMSError as error:
+            return error
+
+    async def _wait_for(self, job: Job, send: OutgoingMessage, outcome: Future[Any], is_batch: bool) -> bool:
+        """Wait for as long as the connection lives, because a second copy would arrive too. Return False to give up."""
+        patience = min(self.timeout, _BATCH_PATIENCE_SECONDS) if is_batch else self.timeout
+        blocked_at = monotonic() + patience
+        while True:
+            await self._wait_briefly(outcome, min(patience, _STOP_POLL_SECONDS))
+            if outcome.done():
+                return True
+            if monotonic() >= blocked_at:
+                if is_batch:  # ActiveMQ Classic counts uncommitted sends, so a batch can fill the target by itself
+                    self.state.halve_batch(len(self._sent), monotonic())
+                    return False
+                # Only a transaction can take a send back.
+                if self.on_blocked(job, self._blocked_error(send)) and self.receiver.transaction is not None:
+                    return False
+                self._is_abandoned |= self.stopping.is_set()
+            if self._is_abandoned or not self._held.holds(job.delivery):
+                self._is_abandoned = True
+                return False
+
+    async def _wait_briefly(self, outcome: Future[Any], seconds: float) -> None:
+        try:
+            await wait_for_outcome(self.receiver.session, outcome, seconds)
+        except OperationTimeoutError:
+            pass
+        except JMSError:
+            self._is_abandoned |= not outcome.done()
+
+    def _blocked_error(self, send: OutgoingMessage) -> JMSError:
+        text = f"the broker has not confirmed a send to {send.destination}: it is full, or the broker is in alarm"
+        return OperationTimeoutError(text, outcome_unknown=self.receiver.transaction is None)
+
+    async def close(self, unfinished: Sequence[Job]) -> bool:
+        """Release the unfinished messages and close. Return False if the broker did not respond in time."""
+        for _, _, outcome in self._pending:
+            self.client.abandon_send(outcome)
+        return await self.receiver.close([job.delivery for job in unfinished])
+
+
+class TransactedCommitter(Committer):
+    """Commits messages and their sends in one transaction: all of them, or none."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        assert self.receiver.transaction is not None
+        self._transaction = self.receiver.transaction
+        self._was_presettling = False
+        self._must_roll_back = False
+
+    async def send(self, job: Job, *, pipelined: bool, careful: bool) -> bool:
+        limit = self.client.vendor.max_transaction_messages
+        if limit is not None and self._sent and sum(1 + len(each.unsent) for each in (*self._sent, job)) > limit:
+            return False
+        if careful and self._transaction.presettles:
+            self._transaction.presettles = False
+            self._was_presettling = True
+        try:
+            await self._start_sends(job, confirms_each=False)
+        except Exception as error:
+            self._must_roll_back = True
+            if self._sent and isinstance(error, OperationTimeoutError):
+                self.state.halve_batch(len(self._sent) + 1, monotonic())
+            raise
+        return True
+
+    async def _start(self, job: Job, send: OutgoingMessage) -> Future[Any] | None:
+        producer = await self._producers.producer(send.destination)
+        return await start_send(producer, send, not self._transaction.presettles)
+
+    async def _finish(self, job: Job, send: OutgoingMessage, error: Exception | None) -> Exception | None:
+        self._must_roll_back |= error is not None
+        return error
+
+    async def commit(self, requests_next: bool) -> Exception | None:
+        is_alone = self._has_single_job()
+        error = await self._confirm(is_batch=bool(self._sent) and not is_alone) if self._pending else None
+        jobs, self._sent = self._sent, []
+        if self._must_roll_back:
+            self._must_roll_back = False
+            if not self._is_abandoned:
+                await self.receiver.session.rollback()
+        elif jobs:
+            if requests_next:
+                self.receiver.request_one()
+            is_alone &= not self._transaction.presettles  # otherwise a careful try must first find the refused send
+            error = await self._commit_jobs(jobs)
+        if self._was_presettling:
+            self._transaction.presettles = True
+            self._was_presettling = False
+        return error if is_alone else None
+
+    async def _commit_jobs(self, jobs: list[Job]) -> JMSError | None:
+        try:
+            is_committed = await self.receiver.commit([job.delivery for job in jobs])
+        except TransactionRolledBackError as error:
+            if self._held.holds(jobs[0].delivery):
+                return error
+            if not self._held.has_link(jobs[0].delivery):
+                raise
+            # The broker has refused the commit and taken the messages back, so the same one must not follow.
+            if len(jobs) == 1:
+                raise CommitRefused(jobs[0], error) from error
+            self.state.halve_batch(len(jobs), monotonic())
+            raise
+        if not is_committed:
+            reason = self._transaction.loss or self._transaction.rollback_reason
+            self.check(jobs[0])
+            await self.receiver.replace_transaction()
+            return reason
+        for job in jobs:
+            job.record_commit(is_confirmed=True)
+        await self._producers.trim()
+        return None
+
+
+class AcknowledgingCommitter(Committer):
+    """Acknowledges each message once its sends are confirmed. A confirmed send is never repeated."""
+
+    async def send(self, job: Job, *, pipelined: bool, careful: bool) -> bool:
+        await self._start_sends(job, confirms_each=careful or not pipelined)
+        return True
+
+    async def _start(self, job: Job, send: OutgoingMessage) -> Future[Any] | None:
+        if job.removal is None:  # a copy has its own delivery mode
+            send.options["delivery_mode"] = DeliveryMode.PERSISTENT
+        try:
+            return await self.sender.send(send)
+        except JMSError as error:
+            failure = await self._finish(job, send, error)
+        if failure is not None:
+            raise failure
+        return None
+
+    async def _finish(self, job: Job, send: OutgoingMessage, error: Exception | None) -> Exception | None:
+        if _has_ended_session(error) and self._held.holds(job.delivery):
+            error = await self._send_alone(job, send)
+        if error is None:
+            job.finish_send(send)
+        return error
+
+    async def _send_alone(self, job: Job, send: OutgoingMessage) -> Exception | None:
+        """Repeat a send on a session of its own, and return its error."""
+        try:
+            spare = await self.sender.spare_sessions.acquire()
+            try:
+                outcome = await start_send(await spare.producer(send.destination), send)
+                assert outcome is not None
+                await self._wait_for(job, send, outcome, is_batch=False)
+                return self._read_outcome(send, outcome)
+            finally:
+                self.sender.spare_sessions.release(spare)
+        except JMSError as error:
+            return error
+
+    async def commit(self, requests_next: bool) -> Exception | None:
+        is_alone = self._has_single_job()
+        error = await self._confirm() if self._pending else None
+        jobs = [job for job in self._sent if not job.unsent]
+        self._sent = []
+        if jobs and await self.receiver.acknowledge(jobs):
+            for job in jobs:
+                job.record_commit(is_confirmed=False)
+        return error if is_alone else None
+
+
+def _has_ended_session(error: Exception | None) -> bool:
+    """Return whether an error concerns the shared session, so that any unit's send may have caused it."""
+    return isinstance(error, JMSError) and error.scope == "session"
+
+
+def _log_lost_reply(job: Job, reply: OutgoingMessage, error: Exception) -> None:
+    job.log(logging.WARNING, "could not reply to %s; the requester may have disconnected: %s", reply.destination, error)

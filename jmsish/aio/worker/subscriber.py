@@ -1,0 +1,151 @@
+"""Subscribes the units of a listener to their source."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from jmsish.aio.concurrency import Semaphore
+from jmsish.aio.consumer import MessageConsumer
+from jmsish.aio.session import Session
+from jmsish.aio.worker.client import Client, close_session
+from jmsish.aio.worker.receiver import Receiver
+from jmsish.aio.worker.subscription import protect_backlog
+from jmsish.app.batching import limit_redeliveries
+from jmsish.app.job import Job
+from jmsish.app.routing import Dispatcher, Source
+from jmsish.client.errors import copy_error
+from jmsish.client.shared_consumer import Redelivery, SharedConsumer
+from jmsish.engine.delivery import Delivery
+from jmsish.errors import JMSError, UnsupportedFeatureError
+from jmsish.modes import AcknowledgeMode
+
+_LOCK_POLL_SECONDS = 60.0
+_MIN_UNGROUPED_REDELIVERIES = 4  # so that one paused message does not stop the listener
+_WAITING_PER_UNIT = 4
+_MIN_WAITING = 32
+
+
+class Subscriber:
+    """Opens the receivers for the units that read one source.
+
+    The first unit goes ahead alone. It learns whether the broker has transactions, and checks a durable subscription.
+
+    Args:
+        dispatcher: The listeners.
+        source: What to consume: the dispatcher's source, or the retry queue of its subscription.
+        lock: Shared by all subscribers of the source, because the check needs the subscription's link name.
+        has_peers: Whether other processes run the same listeners.
+    """
+
+    def __init__(self, dispatcher: Dispatcher, source: Source, lock: Semaphore, has_peers: bool) -> None:
+        self.dispatcher = dispatcher
+        self.source = source
+        self.transacted = False
+        self.has_suspects = source.outlives_consumer
+        """Whether the next message may be one that has killed a process. Only a look at it can rule that out."""
+        self._flow = dispatcher.flow
+        self._lock = lock
+        self._has_peers = has_peers
+        self._selector = source.selector
+        self._first: Receiver | None = None
+        self._shared: SharedConsumer | None = None
+        self._error: JMSError | None = None
+
+    @property
+    def reads_retries(self) -> bool:
+        """Whether the source is a subscription's retry queue."""
+        return self.source != self.dispatcher.source
+
+    async def open(self, client: Client) -> Receiver:
+        """Subscribe one unit, without prefetch. Callers that wait for the first one share its failure."""
+        earlier_error = self._error
+        while not await self._lock.acquire(_LOCK_POLL_SECONDS):
+            pass
+        try:
+            if self._error is not None and self._error is not earlier_error:
+                raise copy_error(self._error)
+            receiver = await self._open_first_or_join(client)
+        finally:
+            self._lock.release()
+        return receiver or await self._subscribe(client, is_first=False)
+
+    async def _open_first_or_join(self, client: Client) -> Receiver | None:
+        """Return None if the unit can subscribe by itself, beside the others."""
+        first = self._first
+        if self.transacted and first is not None and not first.consumer.is_closed:
+            return None
+        while first is None or self._shared is None or (receiver := first.join(self._shared)) is None:
+            self._shared = None
+            try:
+                first = self._first = await self._subscribe(client, is_first=True)
+            except JMSError as error:
+                self._error = copy_error(error)
+                raise
+            if self.transacted or self._flow.concurrency == 1:
+                return first
+            extra_waiting = max(_WAITING_PER_UNIT * self._flow.concurrency, _MIN_WAITING)
+            inspect = partial(self._inspect, client)
+            self._shared = first.share(extra_waiting if self._flow.prefetch is None else 0, inspect)
+            if self._shared.is_closed:
+                await first.close([])
+        return receiver
+
+    def _inspect(self, client: Client, delivery: Delivery) -> Redelivery:
+        """Judge a redelivery as its unit will, but at its arrival."""
+        message, dispatcher = delivery.context, self.dispatcher
+        job = Job(
+            message,
+            delivery,
+            dispatcher.find_listener(message),
+            client.core,
+            dispatcher.state,
+        )
+        max_held = 0 if job.is_suspect else limit_redeliveries(job.wear)
+        # What follows a message with a group is likely to wait behind it, where it would only be worn out.
+        minimum = _MIN_UNGROUPED_REDELIVERIES if job.group is None else 1
+        return Redelivery(max(max_held, minimum), job.is_suspect, job.listener.policy.is_near_deletion(job))
+
+    async def _subscribe(self, client: Client, is_first: bool) -> Receiver:
+        source = self.source
+        state = self.dispatcher.state
+        clock = client.core.wall_milliseconds
+        session = await self._create_session(client)
+        try:
+            if is_first and source.durable:
+                self._selector = await protect_backlog(client, source)
+            if self._first is not None:
+                self._first.pass_on_position(session)
+            receiver = Receiver(session, await self._create_consumer(session), lambda: state.record_loss(clock()))
+            if receiver.reads_stream and (self._flow.concurrency > 1 or self._has_peers):
+                advice = "concurrency=1 and one process" if self._has_peers else "concurrency=1"
+                raise UnsupportedFeatureError(
+                    f"{source.destination} is a stream, where each consumer gets every message: use {advice}"
+                )
+        except BaseException:
+            await close_session(session)
+            raise
+        state.subscribed_at = state.subscribed_at or clock()
+        return receiver
+
+    async def _create_session(self, client: Client) -> Session:
+        """Create a session, which is transacted if the broker can do that."""
+        try:
+            session = await client.connection.create_session(transacted=True)
+        except UnsupportedFeatureError:
+            if self.transacted:  # never weaken the guarantee of a running worker
+                raise
+            mode = AcknowledgeMode.CLIENT if self._flow.concurrency == 1 else AcknowledgeMode.INDIVIDUAL
+            return await client.connection.create_session(acknowledge_mode=mode)
+        self.transacted = True
+        return session
+
+    async def _create_consumer(self, session: Session) -> MessageConsumer:
+        source = self.source
+        if source.subscription is None:
+            return await session.create_consumer(source.destination, self._selector, prefetch=0)
+        create = session.create_shared_durable_consumer if source.durable else session.create_shared_consumer
+        if not source.shared:
+            create = session.create_durable_consumer
+        return await create(
+            session.create_topic(source.destination.name), source.subscription, self._selector, prefetch=0
+        )
