@@ -1,29 +1,33 @@
-"""Chooses how many messages a worker commits together, and how many it prefetches."""
+"""Chooses how many messages a unit commits together, and how many it prefetches. The first row that applies decides:
+
+    Situation                                                      Prefetch
+    before the first message, and in isolation                     0
+    the listener has a prefetch                                    that
+    ungrouped single messages that another unit could take         0, and the next one is requested with the commit
+    otherwise                                                      the batch size, within the broker's limit
+
+``History.max_held`` caps the result.
+"""
 
 from __future__ import annotations
 
+from jmsish.app.history import UNLIMITED, History
 from jmsish.app.listener_state import ListenerState
 from jmsish.app.routing import Flow
 
 MAX_AUTOMATIC_BATCH = 128
+_MIN_UNGROUPED_REDELIVERIES = 4  # so that one paused message does not stop the listener
+_WAITING_PER_UNIT = 4
+_MIN_WAITING = 32
 
 # An automatic batch may take twice as long to fill as the last one took to commit, within these limits. It therefore
 # grows only while committing is a large part of the cost.
-_MIN_FILL_SECONDS, _MAX_FILL_SECONDS = 0.01, 0.2
-
-
-def limit_redeliveries(wear: int) -> int:
-    """Return how many messages to hold at once, of those that have already gone back to the broker ``wear`` times.
-
-    The next lost connection counts against them all. The number halves each time, so that only the first of a series
-    reaches the default ``max_deliveries``. It does not drop at once, because some brokers put returned messages behind
-    those that were returned earlier, which reorders a group of which only a part was held.
-    """
-    return 128 >> wear
+_MIN_FILL_SECONDS = 0.01
+_MAX_FILL_SECONDS = 0.2
 
 
 class BatchSizer:
-    """The batch limits of one consumer. They change with ``batch_size="auto"``, and after trouble.
+    """The batch limits of one unit. Each ``on_`` method returns the prefetch from then on.
 
     Args:
         flow: The listener's settings.
@@ -43,36 +47,58 @@ class BatchSizer:
         self.fill_seconds = _MIN_FILL_SECONDS if self.is_automatic else float("inf")
         self.yields_to_others = transacted and flow.concurrency > 1 and flow.prefetch is None and max_prefetch != 0
         """Whether a message that this consumer has reserved could keep an idle one from getting it."""
-        self.is_grouped = False
-        """Whether the latest message had a group. The broker gives such messages to no other consumer anyway."""
-        self.wear = 0
-        """How often the latest message has gone back to the broker."""
+        self._is_grouped = False  # the broker gives such messages to no other consumer anyway
+        self._max_held = UNLIMITED
         self._limit = MAX_AUTOMATIC_BATCH
+        self._count = 0
+        self._has_trouble = False
+        self._started_at = 0.0
 
     @property
     def prefetch(self) -> int:
-        if self.wear:
-            share = limit_redeliveries(self.wear) // self._flow.concurrency
-            return min(self._full_prefetch, max(share - 1, 0))  # one is in hand
-        return self._full_prefetch
-
-    @property
-    def _full_prefetch(self) -> int:
         flow = self._flow
+        size = self.size if flow.batch_size == "auto" else flow.batch_size
         if flow.prefetch is not None:
-            return flow.prefetch
-        prefetch = self.size if flow.batch_size == "auto" else flow.batch_size
-        if prefetch == 1 and self.yields_to_others and not self.is_grouped:
-            return 0  # the next message is requested with the commit
-        return prefetch if self._max_prefetch is None else min(prefetch, self._max_prefetch)
+            wanted = flow.prefetch
+        elif size == 1 and self.yields_to_others and not self._is_grouped:
+            wanted = 0
+        else:
+            wanted = size if self._max_prefetch is None else min(size, self._max_prefetch)
+        if self._max_held == UNLIMITED:
+            return wanted
+        return min(wanted, max(self._max_held // flow.concurrency - 1, 0))  # one is in hand
 
     def begin(self, now: float) -> None:
         """Apply the listener's present limit to the batch that is about to start."""
+        self._count = 0
+        self._has_trouble = False
+        self._started_at = now
         if self.is_automatic:
             self._limit = self._state.limit_batch(MAX_AUTOMATIC_BATCH, now)
             self.size = min(self.size, self._limit)
         elif self._full_size > 1:
             self.size = self._state.limit_batch(self._full_size, now)
+
+    def on_message(self, max_held: int) -> int:
+        self._count += 1
+        self._max_held = max_held
+        return self.prefetch
+
+    def is_full(self, now: float) -> bool:
+        return self._count >= self.size or now - self._started_at > self.fill_seconds
+
+    def on_commit(self, filled_at: float, now: float, has_backlog: bool, is_grouped: bool) -> int:
+        self._is_grouped = is_grouped
+        if self.is_automatic and not self._has_trouble:
+            self.adapt(self._count, filled_at - self._started_at, now - filled_at, has_backlog)
+        return self.prefetch
+
+    def on_trouble(self, prefetch: int) -> int:
+        """Fall back to single messages, learn nothing from this batch, and do not raise the present prefetch."""
+        if self.is_automatic:
+            self.size = 1
+            self._has_trouble = True
+        return min(self.prefetch, prefetch)
 
     def adapt(self, count: int, fill_seconds: float, commit_seconds: float, has_backlog: bool) -> None:
         """Adapt to a batch of ``count`` messages that was committed without trouble."""
@@ -84,7 +110,14 @@ class BatchSizer:
             wanted = count if self.yields_to_others else self.size
         self.size = max(min(wanted, fitting, self._limit), 1)
 
-    def reset(self) -> None:
-        """Fall back to single messages after trouble."""
-        if self.is_automatic:
-            self.size = 1
+
+def count_extra_waiting(flow: Flow) -> int:
+    """Return how many messages of a shared consumer may wait for their group, besides the prefetch."""
+    return max(_WAITING_PER_UNIT * flow.concurrency, _MIN_WAITING) if flow.prefetch is None else 0
+
+
+def limit_shared(latest: History, is_grouped: bool) -> int:
+    """Return how many redeliveries a shared consumer may hold."""
+    # The next message probably has the same group. It could not run, and yet the next loss would count against it.
+    minimum = 1 if is_grouped else _MIN_UNGROUPED_REDELIVERIES
+    return minimum if latest.is_suspect else max(latest.max_held, minimum)

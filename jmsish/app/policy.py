@@ -6,11 +6,7 @@
     UNAVAILABLE   pause_on, a full or blocked target, a deadlock       PAUSE; after max_pause DEAD_LETTER
     DROPPED       the handler lost its connection to the database      as UNAVAILABLE; if it recurs, as FAILED
 
-Only FAILED and PERMANENT count as an attempt.
-
-A message that kills the process raises no exception. The only trace is the broker's delivery count, which also rises
-when a connection is lost. So a *crash* is a failed delivery that this process cannot account for (see ``Job``), and a
-message with two of them is a *suspect*, which is handled alone so that the next crash counts against no other.
+Only FAILED and PERMANENT count as an attempt. A crash raises no exception, and is left to ``history``.
 """
 
 from __future__ import annotations
@@ -18,11 +14,10 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from jmsish._api.arguments import Duration, check_integer, to_seconds
 from jmsish.client.errors import is_target_unavailable, is_unheard, is_unroutable
-from jmsish.client.vendors.rabbitmq_returns import MAX_RETURNS
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED, UNAUTHORIZED_ACCESS
 from jmsish.destination import Destination
 from jmsish.errors import (
@@ -40,15 +35,10 @@ from jmsish.errors import (
 )
 from jmsish.message import Message
 
-if TYPE_CHECKING:
-    from jmsish.app.context import OutgoingMessage
-
 _MIN_PAUSE_DELAY = 0.01
 _MAX_PAUSE_DELAY = 5.0  # short, so that work resumes soon after an outage
 _MIN_EXTRA_ATTEMPT_DELAY = 0.1
 _MAX_JITTER = 1.25
-_SUSPECT_CRASHES = 2  # one is normal after a process was killed for any reason
-_DOUBTFUL_MAX_CRASHES = 30
 _FREE_DROPS = 2
 _MAX_SUMMARY_LENGTH = 1000
 
@@ -138,27 +128,18 @@ class Decision(NamedTuple):
 
 
 class Progress:
-    """What has happened to a message so far. The defaults are class attributes, which keeps a new one cheap."""
+    """What a listener remembers of a message, across reconnects. Class attributes as defaults keep a new one cheap."""
 
     attempts = 0
     """The number of failed attempts."""
-    deliveries = 1
-    """The number of deliveries that the broker counts as failed, plus this one. 0 if the message is unreadable."""
     crashes = 0
-    """The number of those failed deliveries that this process cannot account for."""
-    is_doubtful = False
-    """Whether ``crashes`` may well stand for clean stops, or for the lost connections of a process that still runs."""
-    returns = 0
-    """How often the message has gone back, for any reason, to a queue that deletes it in the end."""
     drops = 0
     """The number of consecutive calls in which the handler lost its database connection."""
     pauses = 0
     paused_at: float | None = None
-    """When the current pause began, in monotonic seconds."""
-    sends: list[OutgoingMessage] | None = None
-    """The handler's sends that are not confirmed yet, or None if the handler has to run."""
+    """When the current pause began, on the worker's clock."""
     removal: Decision | None = None
-    """The decision to requeue or dead-letter the message, while it is being carried out."""
+    """The decision to carry out if the message comes back."""
 
 
 @dataclass(frozen=True)
@@ -194,48 +175,8 @@ class RetryPolicy:
         return self.delay(self.max_attempts) * _MAX_JITTER
 
     @property
-    def max_returns(self) -> int:
-        """A ``max_deliveries`` above a quorum queue's default limit says that the limit has been raised."""
-        return max(MAX_RETURNS, self.max_deliveries - 1)
-
-    def is_near_deletion(self, progress: Progress) -> bool:
-        """Return whether one more return could make the broker delete a message, whoever is at fault."""
-        # No client can see a policy's limit, so a max_deliveries that the application has chosen stands for it.
-        exceeds_chosen_limit = self._has_chosen_limit and progress.deliveries > self.max_deliveries
-        return progress.returns >= self.max_returns or (progress.returns > 0 and exceeds_chosen_limit)
-
-    @property
-    def _has_chosen_limit(self) -> bool:
+    def has_chosen_limit(self) -> bool:
         return self.max_deliveries is not DEFAULT_MAX_DELIVERIES
-
-    def is_suspect(self, progress: Progress) -> bool:
-        """Return whether a message may kill the process, so that no other may be held beside it."""
-        may_crash = progress.crashes >= max(min(_SUSPECT_CRASHES, self.max_deliveries - 1), 1)
-        # At the broker's limit it goes straight to the dead-letter queue, without waiting for other suspects.
-        return may_crash and progress.returns < self.max_returns
-
-    def admit(self, progress: Progress, *, unknown_type: Message | None, has_expired: bool) -> Decision | None:
-        """Return the decision to dead-letter a message that must not reach the handler, or None.
-
-        Args:
-            progress: The message's history.
-            unknown_type: The message, if no listener handles its type.
-            has_expired: Whether it is a delayed copy of a message that has expired meanwhile.
-        """
-        is_lenient = progress.is_doubtful and not self._has_chosen_limit
-        if not progress.deliveries:  # see MessageConsumer.include_unreadable
-            error: JMSError = MessageFormatError("malformed message; the body is its raw AMQP")
-        elif progress.crashes >= (_DOUBTFUL_MAX_CRASHES if is_lenient else self.max_deliveries):
-            error = JMSError(f"delivered {progress.deliveries - 1} times without a commit; it may crash the worker")
-        elif self.is_near_deletion(progress):
-            error = JMSError(f"returned to the queue {progress.returns} times; the broker would soon delete it")
-        elif unknown_type is not None:
-            error = MessageFormatError(f"no listener handles the type {unknown_type.jms_type!r}")
-        elif has_expired:
-            error = JMSError("expired before the next attempt")
-        else:
-            return None
-        return Decision(Action.DEAD_LETTER, error, is_final=True)
 
     def classify(self, error: Exception) -> Failure:
         """Find the cause of a handler's exception. The most specific class in the listener's settings decides."""
@@ -261,51 +202,51 @@ class RetryPolicy:
             return None
         return max(retry_after if self.max_pause is None else min(retry_after, self.max_pause), _MIN_PAUSE_DELAY)
 
-    def decide(self, progress: Progress, failure: Failure, now: float, expires_in: float | None) -> Decision:
+    def decide(
+        self, progress: Progress, failure: Failure, now: float, expires_in: float | None, is_handled: bool = False
+    ) -> Decision:
         """Record a failure in ``progress``, and return what to do next.
 
         Args:
-            progress: The message's history.
-            failure: What went wrong: with the handler, its sends, or the message's dead letter or delayed copy.
-            now: The monotonic time.
+            progress: What has happened to the message so far.
+            failure: What went wrong with the handler or its sends.
+            now: The time on the worker's clock.
             expires_in: The time until the message expires, or None if it does not.
+            is_handled: Whether the handler has succeeded, so that only its sends are repeated.
         """
         cause, error, retry_after = failure
-        if progress.removal is not None:
-            if progress.removal.action is Action.REQUEUE:
-                return progress.removal._replace(action=Action.RETRY)
-            if progress.removal.detail and _may_be_too_large(failure):
-                return progress.removal._replace(detail=Detail(progress.removal.detail - 1))
-            delay = self._next_pause(progress)
-            if not progress.removal.is_final and progress.attempts:  # another attempt follows, so keep its backoff
-                delay = max(delay, self.delay(progress.attempts), min(_MIN_EXTRA_ATTEMPT_DELAY, self.max_backoff))
-            return Decision(Action.PAUSE, error, delay)
         progress.drops = progress.drops + 1 if cause is Cause.DROPPED else 0
         if cause is Cause.UNAVAILABLE or 0 < progress.drops <= _FREE_DROPS:
-            if self._pause_has_ended(progress, now):
+            if self.has_paused_too_long(progress, now):
                 return Decision(Action.DEAD_LETTER, error, note=f"paused for max_pause, {self.max_pause:g} s")
             decision = Decision(Action.PAUSE, error, retry_after or self._next_pause(progress))
         else:
             progress.attempts += 1
-            progress.pauses, progress.paused_at = 0, None
+            progress.pauses = 0
+            progress.paused_at = None
             if cause is Cause.PERMANENT or progress.attempts >= self.max_attempts:
                 return Decision(Action.DEAD_LETTER, error, is_final=cause is Cause.PERMANENT)
             decision = Decision(Action.RETRY, error, self.delay(progress.attempts))
             if self.requeues:
                 decision = Decision(Action.REQUEUE, error, decision.delay * random.uniform(1, _MAX_JITTER))
         # Expiry does not undo the work of a handler that has succeeded.
-        needs_handler = progress.sends is None or decision.action is Action.REQUEUE
+        needs_handler = not is_handled or decision.action is Action.REQUEUE
         if needs_handler and expires_in is not None and expires_in <= decision.delay:
             return Decision(Action.DEAD_LETTER, error, note="expired before the next attempt", is_final=True)
         return decision
 
-    def gives_up_on_send(self, progress: Progress, now: float) -> bool:
-        """Return whether to stop waiting for a send that the broker has not confirmed in time."""
-        if progress.removal is not None:
-            return progress.removal.action is Action.REQUEUE  # a dead letter has nowhere else to go
-        return self._pause_has_ended(progress, now)
+    def reconsider(self, progress: Progress, removal: Decision, failure: Failure) -> Decision:
+        """Return what to do after the broker has refused a dead letter or a delayed copy."""
+        if removal.action is Action.REQUEUE:
+            return removal._replace(action=Action.RETRY)
+        if removal.detail and _may_be_too_large(failure):
+            return removal._replace(detail=Detail(removal.detail - 1))
+        delay = self._next_pause(progress)
+        if not removal.is_final and progress.attempts:  # another attempt follows, so keep its backoff
+            delay = max(delay, self.delay(progress.attempts), min(_MIN_EXTRA_ATTEMPT_DELAY, self.max_backoff))
+        return Decision(Action.PAUSE, failure.error, delay)
 
-    def _pause_has_ended(self, progress: Progress, now: float) -> bool:
+    def has_paused_too_long(self, progress: Progress, now: float) -> bool:
         """Start the pause's clock if it is not running, and return whether it has reached ``max_pause``."""
         if progress.paused_at is None:
             progress.paused_at = now
@@ -343,7 +284,7 @@ def is_unwanted(request: Message, destination: Destination, error: Exception) ->
 
 def _may_be_too_large(failure: Failure) -> bool:
     """Return whether the message itself was refused, unlike its destination. Brokers also limit the header's size."""
-    cause, error = failure.cause, failure.error
+    cause, error, _ = failure
     if getattr(error, "condition", None) == MESSAGE_SIZE_EXCEEDED or isinstance(
         error, (MessageFormatError, ValueError)
     ):

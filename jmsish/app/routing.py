@@ -49,9 +49,9 @@ class Source:
         return str(self.destination) + (f" with the selector {self.selector!r}" if self.selector else "")
 
     @property
-    def outlives_consumer(self) -> bool:
-        """Whether other consumers can get the same messages. A plain topic subscriber has a private queue."""
-        return not self.destination.is_topic or self.subscription is not None
+    def is_private(self) -> bool:
+        """Whether each consumer has a queue of its own, which ends with it, as a plain topic subscriber does."""
+        return self.destination.is_topic and self.subscription is None
 
 
 @dataclass(frozen=True)
@@ -86,7 +86,8 @@ class ListenerSettings:
     middleware: tuple[Middleware, ...]
 
     def __post_init__(self) -> None:
-        destination, concurrency = self.source.destination, self.flow.concurrency
+        destination = self.source.destination
+        concurrency = self.flow.concurrency
         if self.dead_letter == destination:
             raise ValueError(f"dead_letter must differ from the listener's destination, {destination}")
         if destination.is_topic and concurrency > 1 and not self.source.shared:
@@ -94,7 +95,7 @@ class ListenerSettings:
                 f"concurrency={concurrency} on {destination} requires a shared subscription: "
                 "pass subscription=NAME and shared=True"
             )
-        if self.policy.requeues and not self.source.outlives_consumer:
+        if self.policy.requeues and self.source.is_private:
             raise ValueError(
                 f"retry='requeue' on {destination} would reach every subscriber: pass subscription=NAME, or use 'hold'"
             )
@@ -139,8 +140,6 @@ class Dispatcher:
     flow: Flow
     retry_queue: Destination | None = None
     """Where delayed copies go, if any listener has ``retry="requeue"``."""
-    has_targets: bool = False
-    """Whether the dead-letter and retry queues have been checked and declared."""
     state: ListenerState = field(init=False)
 
     def __post_init__(self) -> None:
@@ -212,7 +211,8 @@ def _check_subscription_names(listeners: list[Listener]) -> None:
 
 
 def _create_dispatcher(listeners: list[Listener]) -> Dispatcher:
-    source, flow = listeners[0].settings.source, listeners[0].settings.flow
+    source = listeners[0].settings.source
+    flow = listeners[0].settings.flow
     dispatcher = Dispatcher({}, source, flow)
     for listener in listeners:
         other = dispatcher.listeners.setdefault(listener.settings.type, listener)
@@ -235,6 +235,6 @@ def find_competitors(dispatchers: Iterable[Dispatcher]) -> list[list[Listener]]:
     """Return each set of listeners that divide a source's messages between them at random."""
     by_source: dict[Source, list[Listener]] = {}
     for dispatcher in dispatchers:
-        if dispatcher.source.selector is None and dispatcher.source.outlives_consumer and None in dispatcher.listeners:
+        if dispatcher.source.selector is None and not dispatcher.source.is_private and None in dispatcher.listeners:
             by_source.setdefault(dispatcher.source, []).append(dispatcher.listeners[None])
     return [listeners for listeners in by_source.values() if len(listeners) > 1]

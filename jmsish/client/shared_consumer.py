@@ -28,8 +28,8 @@ class Redelivery(NamedTuple):
 
     max_held: int
     """How many redeliveries may be held at once, for as long as this is the latest message."""
-    is_suspect: bool = False
-    """It may kill the process. Nothing else is handed out until its receiver has called `return_unread`."""
+    is_exclusive: bool = False
+    """Nothing else is handed out until its receiver has called `return_unread`. The worker asks this for a suspect."""
     is_near_deletion: bool = False
     """Its receiver will dead-letter it unhandled, and that cannot wait for its group."""
 
@@ -73,8 +73,8 @@ class SharedConsumer:
         """The redeliveries that wait or that receivers have."""
         # Redeliveries come first and together, so the latest message is the best guess at the next.
         # Until one has arrived, assume the worst.
-        self._latest: Redelivery | None = Redelivery(max_held=1, is_suspect=True)
-        self._suspect: Delivery | None = None
+        self._latest: Redelivery | None = Redelivery(max_held=1, is_exclusive=True)
+        self._exclusive: Delivery | None = None
 
     @property
     def is_closed(self) -> bool:
@@ -115,9 +115,8 @@ class SharedConsumer:
         self._grant_credit()
         return delivery
 
-    def receive(self) -> Procedure[Delivery | None]:
-        """Wait for a message. Return None at a close, or once a suspect has been found."""
-        arrival: Future[Delivery | None] = StepFuture()
+    def receive(self, arrival: Future[Delivery | None]) -> Procedure[Delivery | None]:
+        """Wait for a message, through a new future. Return None at a close, or after `return_unread`."""
         self._idle.append(arrival)
         self.replenish()
         try:
@@ -127,11 +126,14 @@ class SharedConsumer:
             if not arrival.done():
                 self._idle.remove(arrival)
 
+    def awaits(self, arrival: Future[Delivery | None] | None) -> bool:
+        return arrival in self._idle
+
     def poll(self) -> Procedure[Delivery | None]:
         """Return a message, asking the broker for at most one. Return None if there is none, or it must wait."""
         if (delivery := self._take()) is not None:
             return delivery
-        if self.is_closed or self._suspect is not None or self._limit_window(1 + self._room()) <= 0:
+        if self.is_closed or self._exclusive is not None or self._limit_window(1 + self._room()) <= 0:
             return None
         try:
             delivery = yield from self._consumer.receive(None, wait=False)
@@ -152,23 +154,23 @@ class SharedConsumer:
         if self._idle and (self._ready or self._latest is not None):
             self.replenish()
 
-    def return_unread(self, suspect: Delivery | None = None) -> Procedure[None]:
-        """Release every message that no receiver has, and `suspect` too. End the waits of the idle receivers."""
+    def return_unread(self, given_back: Delivery | None = None) -> Procedure[None]:
+        """Release every message that no receiver has, and `given_back` too. End the waits of the idle receivers."""
         consumer = self._consumer
         if self.is_closed:
-            self._unfinished += filter(None, [suspect])
+            self._unfinished += filter(None, [given_back])
             return
         deliveries = self._take_waiting()
-        if suspect is not None:
-            self._groups.pop(self._group_of.pop(suspect, None), None)
-            deliveries.append(suspect)
+        if given_back is not None:
+            self._groups.pop(self._group_of.pop(given_back, None), None)
+            deliveries.append(given_back)
         for delivery in deliveries:
             self._redeliveries.pop(delivery, None)
         self._held.mark_unread(deliveries)
         try:
             yield from consumer.session.requeue([consumer], consumer.session.connection.request_deadline())
         finally:
-            self._suspect = None
+            self._exclusive = None
             while self._idle:
                 self._idle.popleft().set_result(None)
 
@@ -188,7 +190,8 @@ class SharedConsumer:
 
     def replenish(self) -> None:
         """Give the idle receivers what there is, grant credit, and arrange to be called again when more arrives."""
-        idle, consumer = self._idle, self._consumer
+        idle = self._idle
+        consumer = self._consumer
         while idle and ((delivery := self._take()) is not None or self.is_closed):
             idle.popleft().set_result(delivery)
         if idle and consumer.waiter is None:
@@ -197,7 +200,7 @@ class SharedConsumer:
         self._grant_credit()
 
     def _take(self) -> Delivery | None:
-        if self.is_closed or self._suspect is not None:
+        if self.is_closed or self._exclusive is not None:
             return None
         consumer = self._consumer
         while self._ready:
@@ -234,20 +237,21 @@ class SharedConsumer:
             self._groups[group].append(delivery)
             self._waiting_count += 1
             return False
-        self._groups[group], self._group_of[delivery] = deque(), group
+        self._groups[group] = deque()
+        self._group_of[delivery] = group
         return True
 
     def _hand_out(self, delivery: Delivery) -> Delivery:
-        if delivery in self._redeliveries and self._redeliveries[delivery].is_suspect:
-            self._suspect = delivery
+        if delivery in self._redeliveries and self._redeliveries[delivery].is_exclusive:
+            self._exclusive = delivery
         return delivery
 
     def _finish(self, delivery: Delivery) -> None:
         """Forget a delivery that is no longer held, and let its group go on."""
         if self._redeliveries:
             self._redeliveries.pop(delivery, None)
-            if delivery is self._suspect:
-                self._suspect = None
+            if delivery is self._exclusive:
+                self._exclusive = None
         if (group := self._group_of.pop(delivery, None)) is None:
             return
         if self._groups[group]:
@@ -266,12 +270,13 @@ class SharedConsumer:
         return window if self._latest is None else min(window, self._latest.max_held - len(self._redeliveries))
 
     def _grant_credit(self) -> None:
-        consumer, link = self._consumer, self._link
-        if link is None or self.is_closed or consumer.drain.future is not None or self._suspect is not None:
+        consumer = self._consumer
+        link = self._link
+        if link is None or self.is_closed or consumer.drain.future is not None or self._exclusive is not None:
             return
         prefetch = consumer.redelivery.limit_prefetch(min(self.prefetch, self._budget.max_messages), False)
         window = self._limit_window(len(self._idle) + min(prefetch, self._room()))
-        if self._latest is not None and self._latest.is_suspect:
+        if self._latest is not None and self._latest.is_exclusive:
             window = min(window, len(self._idle), 1)  # The next one must arrive alone, and be inspected at once.
         free = window - link.credit - len(consumer.buffer)
         if free > 0 and free >= window >> 2:  # This keeps flow frames rare.

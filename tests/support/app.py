@@ -64,9 +64,10 @@ def blocking_api(name):
 
 def wait_for(condition):
     deadline = time.monotonic() + TIMEOUT
-    while not condition():
+    while not (result := condition()):
         assert time.monotonic() < deadline, "the condition was not met in time"
         time.sleep(0.005)
+    return result
 
 
 def take(url, queue, count=1):

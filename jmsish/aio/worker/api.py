@@ -13,6 +13,7 @@ from jmsish._api.arguments import Duration, to_positive_seconds, to_timeout
 from jmsish.aio.concurrency import check_code, shield, sleep
 from jmsish.aio.worker.supervisor import UnitSupervisor
 from jmsish.aio.worker.unit import Observer
+from jmsish.app.clock import Clock
 from jmsish.app.conflicts import ConflictIndex, Registration
 from jmsish.app.context import ListenerFacts
 from jmsish.app.default_url import create_settings, describe_url, require_url
@@ -61,6 +62,7 @@ class Worker(Listeners):
         self._observers: list[Observer] = []
         self._conflicts = ConflictIndex()
         self._supervisor: UnitSupervisor | None = None
+        self._clock = Clock()
         # Set by the worker commands, for --only and --processes.
         self._only: Collection[Destination] | None = None
         self._has_peers = False
@@ -174,7 +176,7 @@ class Worker(Listeners):
         return WorkerHealth(
             healthy=problem is None,
             connected=connected,
-            transactional=bool(units) and all(unit.transacted for unit in units),
+            transactional=bool(units) and all(unit.subscriber.transacted for unit in units),
             processed=sum(each.processed for each in listeners),
             failures=sum(each.failures for each in listeners),
             dead_lettered=sum(each.dead_lettered for each in listeners),
@@ -242,7 +244,8 @@ class Worker(Listeners):
         Raises:
             OperationTimeoutError: The timeout expired. The worker continues to stop in the background.
         """
-        seconds, supervisor = to_timeout(timeout), self._supervisor
+        seconds = to_timeout(timeout)
+        supervisor = self._supervisor
         if supervisor is None:
             return
         supervisor.stopping.set()
@@ -271,7 +274,9 @@ class Worker(Listeners):
         telemetry = resolve_telemetry(self._settings.target.options.tracing)
         if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
             telemetry.on_worker(self)
-        self._supervisor = UnitSupervisor(self._settings, dispatchers, tuple(self._observers), self._has_peers)
+        self._supervisor = UnitSupervisor(
+            self._settings, dispatchers, tuple(self._observers), self._has_peers, self._clock
+        )
         self._supervisor.ready.set()
         return self._supervisor
 

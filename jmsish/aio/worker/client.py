@@ -115,3 +115,8 @@ async def close_without_waiting(shared: SharedConnection) -> None:
     if (connection := shared._connection) is not None:
         with suppress(JMSError):
             await connection._close(Deadline(connection._core, 0.0))
+
+
+def has_output(shared: SharedConnection) -> bool:
+    """Return whether frames, such as an acknowledgement, have yet to be written."""
+    return shared._connection is not None and shared._connection._core.output_size > 0

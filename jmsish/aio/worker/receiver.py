@@ -7,6 +7,7 @@ so the units of a listener share one consumer (see ``jmsish.client.shared_consum
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from time import time_ns
 
 from jmsish.aio.consumer import MessageConsumer
@@ -14,6 +15,7 @@ from jmsish.aio.session import Session
 from jmsish.aio.worker.client import close_session
 from jmsish.app.job import Job
 from jmsish.client.held import HeldDeliveries
+from jmsish.client.operations import StepFuture
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import TransactionRolledBackError
@@ -27,19 +29,23 @@ class Abandoned(Exception):
 class Receiver:
     """A consumer and its session, which one unit has to itself."""
 
-    def __init__(self, session: Session, consumer: MessageConsumer, on_loss: Callable[[], None]) -> None:
+    def __init__(self, session: Session, consumer: MessageConsumer, held: HeldDeliveries) -> None:
         self.session = session
         self.consumer = consumer
         self.prefetch = 0
-        self.held = HeldDeliveries(consumer._core, on_loss)
+        self.held = held
         self.transaction = session._core.controller
         self.reads_stream = consumer._core.reads_stream
         self._core = consumer._core
         self._driver = session._driver
         self._is_traced = session._core.connection.telemetry is not None
+
+    @staticmethod
+    def create(session: Session, consumer: MessageConsumer, on_loss: Callable[[], None]) -> Receiver:
         consumer.include_unreadable = True
         # A consumer that a failover restored would take messages, or a single active consumer's place, for no unit.
         session._core.ends_with_connection = True
+        return Receiver(session, consumer, HeldDeliveries(consumer._core, on_loss))
 
     def pass_on_position(self, session: Session) -> None:
         """Have a session's consumer resume where this one has ended, if it has read a RabbitMQ stream."""
@@ -100,14 +106,14 @@ class Receiver:
             await self._driver.run(session.requeue([self._core], session.connection.request_deadline()))
         self._driver.flush()  # before a handler can kill the process
 
-    async def return_unread(self, suspect: Delivery | None = None) -> None:
-        """Leave nothing here that a crash could count against, except the messages in hand other than ``suspect``.
+    async def return_unread(self, given_back: Delivery | None = None) -> None:
+        """Leave nothing here that a crash could count against, except the messages in hand, less ``given_back``.
 
         Raises:
             Abandoned: The broker takes the messages back only when the consumer closes.
         """
-        if suspect is not None:
-            self._driver.call(self.held.mark_unread, [suspect])
+        if given_back is not None:
+            self._driver.call(self.held.mark_unread, [given_back])
         await self.stop_prefetching()
         if self._core.buffer:
             raise Abandoned
@@ -117,9 +123,13 @@ class Receiver:
         self._driver.call(self._core.begin_close)
 
     @property
-    def is_left_by_others(self) -> bool:
-        """Whether other units have left a shared consumer, and their messages go back only when this one does too."""
-        return False
+    def has_ended(self) -> bool:
+        """Whether the consumer has failed, or other units have left it and wait for this one to do so."""
+        return self._core.failure is not None
+
+    def read_awaited_arrival(self) -> object:
+        """Return the future for which ``receive`` waits, or None if it has something to do."""
+        return self._driver.call(lambda: self._core.waiter)
 
     async def commit(self, deliveries: Sequence[Delivery]) -> bool:
         """Accept messages in the transaction, and commit it. Return False, and do neither, if that cannot succeed."""
@@ -157,7 +167,8 @@ class SharedReceiver(Receiver):
     """One unit's use of a shared consumer. Its ``prefetch`` is this unit's part of the whole."""
 
     def __init__(self, owner: Receiver, shared: SharedConsumer) -> None:
-        vars(self).update(vars(owner))  # the consumer has been set up already
+        super().__init__(owner.session, owner.consumer, owner.held)
+        self._arrival: Future[Delivery | None] | None = None
         self._shared = shared
 
     async def receive(self) -> tuple[Message, Delivery] | None:
@@ -167,7 +178,8 @@ class SharedReceiver(Receiver):
         if delivery is not None:
             self._driver.flush_soon()
         else:
-            delivery = await self._driver.run(self._shared.receive(), cancellable=True)
+            self._arrival = StepFuture()
+            delivery = await self._driver.run(self._shared.receive(self._arrival), cancellable=True)
         if delivery is None and self._shared.is_closed:
             self._core.check()
             raise Abandoned
@@ -202,17 +214,20 @@ class SharedReceiver(Receiver):
     async def stop_prefetching(self) -> None:
         self.set_prefetch(0)  # the unread messages are not this unit's
 
-    async def return_unread(self, suspect: Delivery | None = None) -> None:
+    async def return_unread(self, given_back: Delivery | None = None) -> None:
         self.set_prefetch(0)
-        await self._driver.run(self._shared.return_unread(suspect))
+        await self._driver.run(self._shared.return_unread(given_back))
         self._driver.flush()
 
     def interrupt(self) -> None:
         self._driver.call(self._shared.close)
 
     @property
-    def is_left_by_others(self) -> bool:
+    def has_ended(self) -> bool:
         return self._shared.is_closed
+
+    def read_awaited_arrival(self) -> object:
+        return self._driver.call(lambda: self._arrival if self._shared.awaits(self._arrival) else None)
 
     async def acknowledge(self, jobs: Sequence[Job]) -> bool:
         deliveries = [job.delivery for job in jobs]

@@ -10,8 +10,8 @@ from jmsish.aio.session import Session
 from jmsish.aio.worker.client import Client, close_session
 from jmsish.aio.worker.receiver import Receiver
 from jmsish.aio.worker.subscription import protect_backlog
-from jmsish.app.batching import limit_redeliveries
-from jmsish.app.job import Job
+from jmsish.app.batching import count_extra_waiting, limit_shared
+from jmsish.app.job import examine
 from jmsish.app.routing import Dispatcher, Source
 from jmsish.client.errors import copy_error
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
@@ -20,9 +20,6 @@ from jmsish.errors import JMSError, UnsupportedFeatureError
 from jmsish.modes import AcknowledgeMode
 
 _LOCK_POLL_SECONDS = 60.0
-_MIN_UNGROUPED_REDELIVERIES = 4  # so that one paused message does not stop the listener
-_WAITING_PER_UNIT = 4
-_MIN_WAITING = 32
 
 
 class Subscriber:
@@ -41,8 +38,6 @@ class Subscriber:
         self.dispatcher = dispatcher
         self.source = source
         self.transacted = False
-        self.has_suspects = source.outlives_consumer
-        """Whether the next message may be one that has killed a process. Only a look at it can rule that out."""
         self._flow = dispatcher.flow
         self._lock = lock
         self._has_peers = has_peers
@@ -83,27 +78,18 @@ class Subscriber:
                 raise
             if self.transacted or self._flow.concurrency == 1:
                 return first
-            extra_waiting = max(_WAITING_PER_UNIT * self._flow.concurrency, _MIN_WAITING)
-            inspect = partial(self._inspect, client)
-            self._shared = first.share(extra_waiting if self._flow.prefetch is None else 0, inspect)
+            self._shared = first.share(count_extra_waiting(self._flow), partial(self._inspect, client))
             if self._shared.is_closed:
                 await first.close([])
         return receiver
 
     def _inspect(self, client: Client, delivery: Delivery) -> Redelivery:
         """Judge a redelivery as its unit will, but at its arrival."""
-        message, dispatcher = delivery.context, self.dispatcher
-        job = Job(
-            message,
-            delivery,
-            dispatcher.find_listener(message),
-            client.core,
-            dispatcher.state,
-        )
-        max_held = 0 if job.is_suspect else limit_redeliveries(job.wear)
-        # What follows a message with a group is likely to wait behind it, where it would only be worn out.
-        minimum = _MIN_UNGROUPED_REDELIVERIES if job.group is None else 1
-        return Redelivery(max(max_held, minimum), job.is_suspect, job.listener.policy.is_near_deletion(job))
+        message = delivery.context
+        listener = self.dispatcher.find_listener(message)
+        history, _ = examine(message, delivery, listener, client.core, self.dispatcher.state)
+        max_held = limit_shared(history, is_grouped=message._read_group() is not None)
+        return Redelivery(max_held, history.is_suspect, history.is_near_deletion)
 
     async def _subscribe(self, client: Client, is_first: bool) -> Receiver:
         source = self.source
@@ -115,7 +101,9 @@ class Subscriber:
                 self._selector = await protect_backlog(client, source)
             if self._first is not None:
                 self._first.pass_on_position(session)
-            receiver = Receiver(session, await self._create_consumer(session), lambda: state.record_loss(clock()))
+            receiver = Receiver.create(
+                session, await self._create_consumer(session), lambda: state.record_loss(clock())
+            )
             if receiver.reads_stream and (self._flow.concurrency > 1 or self._has_peers):
                 advice = "concurrency=1 and one process" if self._has_peers else "concurrency=1"
                 raise UnsupportedFeatureError(

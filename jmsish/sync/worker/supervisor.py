@@ -11,12 +11,14 @@ from contextvars import ContextVar
 from functools import partial
 from time import monotonic
 
+from jmsish.app.clock import Clock, Idle
+from jmsish.app.isolation import Isolation
+from jmsish.app.reporting import Troubles
 from jmsish.app.routing import Dispatcher, Source
 from jmsish.app.settings import ConnectionSettings
 from jmsish.sync.concurrency import Event, Semaphore, Task
 from jmsish.sync.pool import SharedConnection
-from jmsish.sync.worker.client import Client, close_without_waiting
-from jmsish.sync.worker.isolation import IsolationLock
+from jmsish.sync.worker.client import Client, close_without_waiting, has_output
 from jmsish.sync.worker.sender import SharedSender
 from jmsish.sync.worker.subscriber import Subscriber
 from jmsish.sync.worker.subscription import warn_of_stranded_retries
@@ -31,7 +33,7 @@ _current_supervisor: ContextVar[object] = ContextVar("jmsish_supervisor", defaul
 
 
 class UnitSupervisor:
-    """Owns the connection of a running worker, and a ``Unit`` for each unit of each listener's concurrency."""
+    """Owns the connection of a running worker, and the units of all its listeners."""
 
     def __init__(
         self,
@@ -39,6 +41,7 @@ class UnitSupervisor:
         dispatchers: list[Dispatcher],
         observers: Sequence[Observer],
         has_peers: bool,
+        clock: Clock,
     ) -> None:
         self.connection = SharedConnection(settings)
         self.ready = Event()  # set once the worker has stored this supervisor, which a handler's stop() needs
@@ -47,26 +50,30 @@ class UnitSupervisor:
         self.has_failed = False  # stays set after stop() has raised the error
         self.sender = SharedSender(self.connection)
         self.observers = observers
-        self.isolation = IsolationLock(settings.timeout)
+        self.clock = clock
+        self.timeout = settings.timeout
+        self.isolation = Isolation(settings.timeout)
         self.preparation_lock = Semaphore(1)
         self.units: list[Unit] = []
         self._tasks: list[Task] = []
         self._checks: list[Task] = []
         self._session_limit_lock = threading.Lock()
+        self._troubles = {dispatcher: Troubles() for dispatcher in dispatchers}
         locks: dict[Source, Semaphore] = {}
         for dispatcher in dispatchers:
             for listener in dispatcher.listeners.values():
                 listener.announce_start()
-            subscriber = Subscriber(
-                dispatcher, dispatcher.source, locks.setdefault(dispatcher.source, Semaphore(1)), has_peers
-            )
-            self.units += [Unit(self, subscriber, index) for index in range(dispatcher.flow.concurrency)]
+            lock = locks.setdefault(dispatcher.source, Semaphore(1))
+            self._add_source(Subscriber(dispatcher, dispatcher.source, lock, has_peers), dispatcher.flow.concurrency)
             if dispatcher.retry_queue is not None and dispatcher.retry_queue != dispatcher.source.destination:
-                self.units.append(
-                    Unit(self, Subscriber(dispatcher, Source(dispatcher.retry_queue), Semaphore(1), False), 0)
-                )
+                self._add_source(Subscriber(dispatcher, Source(dispatcher.retry_queue), Semaphore(1), False), 1)
         self._watched = [unit for unit in self.units if _needs_watching(unit.subscriber.dispatcher)]
         self.task = Task(self._run, "jmsish worker")
+
+    def _add_source(self, subscriber: Subscriber, units: int) -> None:
+        self.units += [Unit(self, subscriber, index, self._troubles[subscriber.dispatcher]) for index in range(units)]
+        if not subscriber.source.is_private:  # its first message may have killed the previous process
+            self.isolation.doubt(subscriber)
 
     @property
     def is_own_code(self) -> bool:
@@ -78,11 +85,26 @@ class UnitSupervisor:
         jobs = [state.running or state.jobs[0] for unit in self.units if (state := unit.state()).jobs]
         return "waiting for " + (", ".join(f"{job.listener.name} on {job}" for job in jobs) or "the broker")
 
+    def read_idle(self) -> Idle | None:
+        """Return until when the worker has nothing to do, or None if it has. With asyncio, call this on the loop."""
+        # A unit can wake one that has been read already, so only two equal readings show that all were idle at once.
+        first, second = ([unit.read_idle() for unit in self.units if not unit.is_retired] for _ in range(2))
+        is_busy = self.stopping.is_set() or not all(check.done() for check in self._checks)
+        if is_busy or None in first or first != second or has_output(self.connection):
+            return None
+        return Idle(min(idle.until for idle in filter(None, first)), first)
+
+    def time_passed(self) -> None:
+        """Have the units read the clock again, after a virtual one has moved."""
+        for unit in self.units:
+            unit.wake()
+
     # For the units
 
-    def add_retry_unit(self, subscriber: Subscriber, index: int) -> None:
+    def add_retry_unit(self, previous: Unit) -> None:
         """Start another unit for a retry queue. These come on demand, since each may cost a thread and a session."""
-        unit = Unit(self, subscriber, index)
+        subscriber = previous.subscriber
+        unit = Unit(self, subscriber, previous.index + 1, self._troubles[subscriber.dispatcher])
         with suppress(RuntimeError):  # without a thread, the retries share the units that they have
             self._start(unit)
             self.units.append(unit)
@@ -90,7 +112,7 @@ class UnitSupervisor:
 
     def fit_into_session_limit(self, client: Client) -> None:
         """Retire the transacted units for which the broker has no session. Every source keeps one."""
-        if not any(unit.transacted for unit in self.units):  # the units of a source share one session anyway
+        if not any(unit.subscriber.transacted for unit in self.units):  # the units of a source share one session anyway
             return
         # The client has sessions of its own, and one must stay free for replies.
         available = client.session_limit - client.count_own_sessions() - 1
@@ -110,7 +132,7 @@ class UnitSupervisor:
             )
 
     def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None:
-        """Look for retries that no listener reads. That is done aside, because a broker in alarm does not answer."""
+        """Look for retries that no listener reads. Use the background, since a broker in alarm does not answer."""
         dispatcher = subscriber.dispatcher
         if dispatcher.source.subscription is not None and dispatcher.retry_queue is None:
             check = partial(warn_of_stranded_retries, client, dispatcher.default_listener)
@@ -182,7 +204,8 @@ class UnitSupervisor:
 
     def _fail(self, error: BaseException) -> None:
         if not self.has_failed:
-            self.error, self.has_failed = error, True
+            self.error = error
+            self.has_failed = True
             _log.error("stopping the worker because of %r", error)
         self.stopping.set()
 

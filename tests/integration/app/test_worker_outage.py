@@ -22,7 +22,7 @@ def send(jms, *bodies, **options):
 
 def end_outage(worker):
     """Let the time of the listener's outage pass."""
-    state = worker._supervisor.units[0].subscriber.dispatcher.state
+    state = worker._supervisor.units[0].subscriber.dispatcher.state.permits
     state.outage = state.outage._replace(until=0)
 
 
@@ -51,7 +51,7 @@ def test_no_call_starts_during_the_wait_and_then_one_tries_alone(app, broker, jm
         send(jms, "banned")
         wait_for(lambda: worker.health.paused)
         send(jms, *"123456")
-        wait_for(lambda: len(worker._supervisor.units[0].subscriber.dispatcher.state._waiters) == 4)
+        wait_for(lambda: len(worker._supervisor.units[0].subscriber.dispatcher.state.permits._waiters) == 4)
         assert calls == ["banned"]
         assert "DependencyDown: 429" in worker.health.problem
         end_outage(worker)

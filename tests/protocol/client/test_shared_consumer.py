@@ -3,6 +3,7 @@
 import pytest
 
 from jmsish.client.held import HeldDeliveries
+from jmsish.client.operations import StepFuture
 from jmsish.client.redelivery import with_delivery_count
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
 from jmsish.codec.message import encode_message
@@ -31,14 +32,14 @@ class Rig:
 
     def wait(self):
         """Let a receiver begin to wait, and return the future of its message."""
-        steps = self.shared.receive()
+        steps = self.shared.receive(StepFuture())
         arrival, _ = next(steps)
         self.waits[arrival] = steps  # closing the generator would end the wait
         self.peer.pump()
         return arrival
 
     def receive(self):
-        return self.peer.run(self.shared.receive())
+        return self.peer.run(self.shared.receive(StepFuture()))
 
     @property
     def credit(self):
@@ -105,7 +106,7 @@ def test_message_near_deletion_does_not_wait_for_its_group():
 
 @pytest.mark.parametrize(("gives_back", "released"), [(False, "released 2-4"), (True, "released 1-4")])
 def test_nothing_stays_beside_a_suspect(gives_back, released):
-    rig = Rig(**dict.fromkeys(["a1", "a2", "b1", "a3"], Redelivery(max_held=1, is_suspect=True)))
+    rig = Rig(**dict.fromkeys(["a1", "a2", "b1", "a3"], Redelivery(max_held=1, is_exclusive=True)))
     rig.enqueue("z1")
     rig.shared.acknowledge([rig.receive()])
     arrivals = [rig.wait() for _ in range(6)]
@@ -118,7 +119,7 @@ def test_nothing_stays_beside_a_suspect(gives_back, released):
 
 
 def test_follower_of_a_suspect_is_not_polled_for():
-    rig = Rig(**dict.fromkeys(["a1", "a2"], Redelivery(max_held=1, is_suspect=True)))
+    rig = Rig(**dict.fromkeys(["a1", "a2"], Redelivery(max_held=1, is_exclusive=True)))
     rig.enqueue("a1", "a2")
     suspect = rig.peer.run(rig.shared.poll())
     rig.peer.run(rig.shared.return_unread())
@@ -128,7 +129,7 @@ def test_follower_of_a_suspect_is_not_polled_for():
 
 
 def test_group_goes_on_after_its_suspect_was_given_back():
-    rig = Rig(a1=Redelivery(max_held=1, is_suspect=True))
+    rig = Rig(a1=Redelivery(max_held=1, is_exclusive=True))
     rig.enqueue("a1")
     rig.peer.run(rig.shared.return_unread(rig.receive()))
     rig.enqueue("a1")

@@ -5,9 +5,7 @@ import builtins
 import pytest
 
 import jmsish
-from jmsish.app.batching import MAX_AUTOMATIC_BATCH, BatchSizer
 from jmsish.app.dead_letters import default_dead_letter_queue
-from jmsish.app.listener_state import ListenerState
 from jmsish.app.policy import (
     Action,
     Cause,
@@ -18,7 +16,6 @@ from jmsish.app.policy import (
     TimeLimitExceeded,
     classify_send,
 )
-from jmsish.app.routing import Flow
 
 ERROR = KeyError("sofa")
 
@@ -76,8 +73,9 @@ def test_message_is_not_handled_after_it_expires(cause):
 
 def test_expiry_does_not_discard_finished_work():
     progress = Progress()
-    progress.sends = []
-    assert make_policy().decide(progress, Failure(Cause.UNAVAILABLE, ERROR), 0, -1).action is Action.PAUSE
+    assert (
+        make_policy().decide(progress, Failure(Cause.UNAVAILABLE, ERROR), 0, -1, is_handled=True).action is Action.PAUSE
+    )
 
 
 def test_jitter_only_lengthens_the_delay():
@@ -90,45 +88,13 @@ def test_dead_letter_queue_of_a_service_bus_subscription_is_a_queue():
     assert default_dead_letter_queue(jmsish.Queue("orders/Subscriptions/mail"), None) == jmsish.Queue("mail.dead")
 
 
-def grow(batch, seconds_per_message, commit_seconds):
-    for _ in range(12):
-        batch.adapt(batch.size, batch.size * seconds_per_message, commit_seconds, has_backlog=True)
-    return batch.size
-
-
-@pytest.mark.parametrize(
-    ("seconds_per_message", "commit_seconds", "size"),
-    [(1e-5, 0.02, MAX_AUTOMATIC_BATCH), (2**-8, 2**-6, 8), (0.05, 0.02, 1), (0.15, 10, 1)],
-)
-def test_automatic_batch_grows_only_for_fast_handlers(seconds_per_message, commit_seconds, size):
-    batch = BatchSizer(Flow(1, "auto", None), ListenerState(1), transacted=True, max_prefetch=None)
-    assert grow(batch, seconds_per_message, commit_seconds) == batch.prefetch == size
-    batch.reset()
-    assert batch.size == batch.prefetch == 1
-
-
-@pytest.mark.parametrize(("prefetch", "broker_limit", "expected"), [(5, None, 5), (None, 0, 0), (5, 0, 5)])
-def test_prefetch_follows_the_listener_and_then_the_broker(prefetch, broker_limit, expected):
-    batch = BatchSizer(Flow(1, "auto", prefetch), ListenerState(1), transacted=True, max_prefetch=broker_limit)
-    grow(batch, 1e-5, 0.02)
-    assert batch.prefetch == expected
-
-
 def test_backoff_keeps_growing_while_the_dead_letter_is_refused():
     policy, progress, delays = make_policy(), Progress(), []
     progress.attempts = 2
     for _ in range(3):
-        progress.removal = policy.decide(progress, Failure(Cause.FAILED, ERROR), 0, None)
-        delays.append(policy.decide(progress, Failure(Cause.UNAVAILABLE, ERROR), 0, None).delay)
-        progress.removal = None
+        removal = policy.decide(progress, Failure(Cause.FAILED, ERROR), 0, None)
+        delays.append(policy.reconsider(progress, removal, Failure(Cause.UNAVAILABLE, ERROR)).delay)
     assert delays == [4, 8, 16]
-
-
-@pytest.mark.parametrize(("deliveries", "is_admitted"), [(8, True), (9, False)])
-def test_last_allowed_delivery_reaches_the_handler(deliveries, is_admitted):
-    progress = Progress()
-    progress.deliveries, progress.crashes = deliveries, deliveries - 1
-    assert (make_policy().admit(progress, unknown_type=None, has_expired=False) is None) == is_admitted
 
 
 def test_failed_attempt_restarts_the_clock_of_the_pause():
@@ -138,9 +104,9 @@ def test_failed_attempt_restarts_the_clock_of_the_pause():
 
 def test_copy_that_would_expire_is_not_requeued_although_the_handler_succeeded():
     progress = Progress()
-    progress.sends = []
     assert (
-        make_policy(requeues=True).decide(progress, Failure(Cause.FAILED, ERROR), 0, 0.5).action is Action.DEAD_LETTER
+        make_policy(requeues=True).decide(progress, Failure(Cause.FAILED, ERROR), 0, 0.5, is_handled=True).action
+        is Action.DEAD_LETTER
     )
 
 
@@ -156,17 +122,3 @@ def test_outage_between_lost_connections_clears_the_message():
 
 def test_limit_of_the_client_does_not_count_against_a_message():
     assert classify_send(jmsish.ResourceAllocationError("cannot create a session")).cause is Cause.UNAVAILABLE
-
-
-@pytest.mark.parametrize("batch_size", [100, "auto"])
-def test_blocked_batch_shrinks_for_a_while(batch_size):
-    state = ListenerState(1)
-    batch = BatchSizer(Flow(1, batch_size, None), state, transacted=True, max_prefetch=None)
-
-    def size_at(now):
-        batch.begin(now)
-        return grow(batch, 1e-5, 0.02) if batch.is_automatic else batch.size
-
-    state.halve_batch(16, now=0)
-    assert size_at(10) == 8
-    assert size_at(3600) == (100 if batch_size == 100 else MAX_AUTOMATIC_BATCH)

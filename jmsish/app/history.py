@@ -1,0 +1,77 @@
+"""Judges what has happened to a message before its delivery. This module does no I/O."""
+
+from __future__ import annotations
+
+import sys
+from typing import NamedTuple
+
+from jmsish.app.policy import Progress, RetryPolicy
+from jmsish.client.vendors.rabbitmq_returns import MAX_RETURNS
+
+UNLIMITED = sys.maxsize
+_SUSPECT_CRASHES = 2  # one is normal after a process was killed for any reason
+_DOUBTFUL_MAX_CRASHES = 30
+
+
+class Evidence(NamedTuple):
+    """What the broker and the listener know about a message's earlier deliveries."""
+
+    failures: int = 0
+    """The deliveries that the broker counts as failed."""
+    returns: int = 0
+    """How often it has gone back, for any reason, to a quorum queue. 0 for other queues."""
+    own_losses: int = 0
+    """The consumers that this listener has lost while it could have had the message."""
+    counts_stops: bool = False
+    """Whether ``failures`` may include clean stops."""
+    is_younger_than_listener: bool = False
+    is_private: bool = False
+    """Whether no other process can have had it, as for a plain topic subscriber."""
+
+
+class History(NamedTuple):
+    """The judgement of one delivery. The defaults are those of a first delivery."""
+
+    crashes: int = 0
+    attempts: int = 0
+    is_suspect: bool = False
+    is_near_deletion: bool = False
+    max_held: int = UNLIMITED
+    """How many such messages the listener may hold at once, since the next loss counts against them all."""
+    dead_letter_reason: str | None = None
+    """Why the handler must not see the message again."""
+
+
+FIRST_DELIVERY = History()
+
+
+def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> History:
+    """Judge a redelivery. ``known`` is the message's progress, if this listener remembers it."""
+    failures = evidence.failures
+    returns = evidence.returns
+    if known is None:
+        crashes = max(failures - evidence.own_losses, 0)
+        attempts = 0 if evidence.counts_stops else crashes
+    else:
+        crashes = known.crashes
+        attempts = known.attempts
+
+    # A message that does kill processes soon meets a replacement, which is younger than it and has no such doubt.
+    is_doubtful = evidence.counts_stops or evidence.is_younger_than_listener
+    max_crashes = _DOUBTFUL_MAX_CRASHES if is_doubtful and not policy.has_chosen_limit else policy.max_deliveries
+    # No client can see a quorum queue's limit, so a max_deliveries that the application has chosen stands for it.
+    knows_queue_limit = returns > 0 and policy.has_chosen_limit
+    max_returns = max(MAX_RETURNS, policy.max_deliveries - 1)
+    is_near_deletion = returns >= max_returns or (knows_queue_limit and failures >= policy.max_deliveries)
+
+    reason = None
+    if crashes >= max_crashes:
+        reason = f"delivered {failures} times without a commit; it may crash the worker"
+    elif is_near_deletion:
+        reason = f"returned to the queue {returns} times; the broker would soon delete it"
+
+    may_crash = crashes >= max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
+    # At the broker's limit it cannot be given back, so it does not wait for other suspects.
+    is_suspect = may_crash and returns < max_returns and not evidence.is_private
+    max_held = 128 >> max(returns, failures) if returns or failures else UNLIMITED
+    return History(crashes, attempts, is_suspect, is_near_deletion, max_held, reason)

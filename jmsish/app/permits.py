@@ -1,0 +1,98 @@
+"""Decides when a listener may call its handler: within its concurrency, once for each group, and not in an outage."""
+
+from __future__ import annotations
+
+import threading
+from typing import NamedTuple, Protocol
+
+
+class Caller(Protocol):
+    """Whoever makes a call of the handler."""
+
+    def wake(self) -> None:
+        """Have ``begin_call`` tried again."""
+
+
+class Outage(NamedTuple):
+    """A dependency has asked for no calls until ``until``, on the worker's clock."""
+
+    until: float
+    reason: str
+
+
+class _Waiter(NamedTuple):
+    group: str | None
+    is_paused: bool
+
+
+class CallPermits:
+    """The running calls of the listeners that share a source, and the line of those that wait. Thread-safe."""
+
+    def __init__(self, concurrency: int) -> None:
+        self.outage: Outage | None = None
+        """Lasts beyond its time, until one call has got through."""
+        self._concurrency = concurrency
+        self._lock = threading.Lock()
+        self._calls: dict[Caller, str | None] = {}
+        self._busy_groups: set[str] = set()
+        self._waiters: dict[Caller, _Waiter] = {}
+        self._trial: Caller | None = None
+        """The one call that finds out whether the outage is over."""
+
+    def begin_call(self, caller: Caller, group: str | None, now: float, is_paused: bool = False) -> bool:
+        """Return whether a call may begin. If not, the caller keeps its place in line. ``end_call`` must follow.
+
+        Args:
+            caller: It is woken when it should try again, except at the end of an outage's time.
+            group: The message's ``JMSXGroupID``.
+            now: The time on the worker's clock.
+            is_paused: Whether the message's own call has reported an outage.
+        """
+        with self._lock:
+            is_contended = self._waiters or self.outage is not None or len(self._calls) >= self._concurrency
+            if is_contended or group in self._busy_groups:
+                self._waiters.setdefault(caller, _Waiter(group, is_paused))
+                if caller not in self._choose_callers(now):
+                    return False
+                del self._waiters[caller]
+                if self.outage is not None:
+                    self._trial = caller
+            self._calls[caller] = group
+            if group is not None:
+                self._busy_groups.add(group)
+            return True
+
+    def end_call(self, caller: Caller, now: float, outage: Outage | None = None) -> None:
+        """End a call, or leave the line. ``outage`` is the one that the call has reported, if any."""
+        with self._lock:
+            if (group := self._calls.pop(caller, None)) is not None:
+                self._busy_groups.remove(group)
+            if caller is self._trial:
+                self._trial = None
+                if self.outage is not None and self.outage.until <= now:  # else an older call has extended it
+                    self.outage = None
+            if outage is not None:
+                self.outage = max(outage, self.outage or outage)
+            if not self._waiters:
+                return
+            self._waiters.pop(caller, None)
+            chosen = self._choose_callers(now)
+        for each in chosen:
+            each.wake()
+
+    def _choose_callers(self, now: float) -> list[Caller]:
+        """Return the waiting callers that may begin now."""
+        room = self._concurrency - len(self._calls)
+        if self.outage is not None:
+            room = min(room, 1) if now >= self.outage.until and self._trial is None else 0
+        if room <= 0:
+            return []
+        chosen: list[Caller] = []
+        groups = set(self._busy_groups)
+        # A paused message goes last, because the outage may be its own fault.
+        for caller, waiter in sorted(self._waiters.items(), key=lambda item: item[1].is_paused):
+            if waiter.group not in groups and len(chosen) < room:
+                chosen.append(caller)
+                if waiter.group is not None:
+                    groups.add(waiter.group)
+        return chosen

@@ -1,0 +1,160 @@
+"""Turns what happens in a unit into counts, health and log records."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from bisect import bisect_left
+from collections.abc import Sequence
+from dataclasses import dataclass
+from time import monotonic
+
+from jmsish.app.call_hook import ReadStack
+from jmsish.app.context import ListenerContext
+from jmsish.app.health import DURATION_BOUNDS, Counters, UnitState
+from jmsish.app.job import Job
+from jmsish.app.policy import Action, Decision, summarize_error
+from jmsish.app.routing import Dispatcher
+from jmsish.destination import Destination
+
+_log = logging.getLogger("jmsish.app")
+
+
+@dataclass(slots=True)
+class Call:
+    """A call of a handler that is running."""
+
+    job: Job
+    context: ListenerContext
+    started: float
+    is_reported: bool = False
+
+
+class Troubles:
+    """What troubles each unit of a listener at present, so that a common cause is reported once."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._causes: dict[Reporter, object] = {}
+
+    def record(self, unit: Reporter, cause: object) -> bool:
+        """Record a unit's trouble, or None for its end. Return whether no other unit has the same."""
+        with self._lock:
+            self._causes[unit] = None
+            is_first = cause not in self._causes.values()
+            self._causes[unit] = cause
+            return is_first
+
+
+class Reporter:
+    """Reports for one unit. ``timeout`` is the worker's."""
+
+    def __init__(self, dispatcher: Dispatcher, troubles: Troubles, timeout: float) -> None:
+        self.problem: str | None = "connecting"
+        self.call: Call | None = None
+        self._counters = {listener: Counters() for listener in dispatcher.listeners.values()}
+        self._troubles = troubles
+        self._timeout = timeout
+
+    def read_state(self, jobs: Sequence[Job]) -> UnitState:
+        problem = self.problem
+        if (call := self.call) is None:
+            return UnitState(self._counters, jobs, None, 0.0, problem, False)
+        now = monotonic()
+        if is_overdue := call.context._is_overdue(now):
+            problem = f"{call.job.listener.name} has exceeded its time_limit on {call.job}"
+        elif (silence := self._find_silence(call, now)) is not None:
+            problem = f"{_describe_pause(call.job)}: {summarize_error(silence)}"
+        return UnitState(self._counters, jobs, call.job, now - call.started, problem, is_overdue)
+
+    def _find_silence(self, call: Call, now: float) -> TimeoutError | None:
+        """Return an error if the inbox has waited for the database for longer than the worker's timeout."""
+        since = call.context._waiting_since
+        is_silent = since is not None and now - since > self._timeout
+        return TimeoutError(call.context._describe_wait(self._timeout)) if is_silent else None
+
+    def check_call(self, call: Call, now: float, read_stack: ReadStack) -> bool:
+        """Report a call that is overdue or waits for a silent database, and return whether it is such a call."""
+        job = call.job
+        if (silence := self._find_silence(call, now)) is not None:
+            self._count_pause(job, _describe_pause(job), silence, with_traceback=True)
+        elif call.context._is_overdue(now) and not call.is_reported:
+            call.is_reported = True
+            error = TimeoutError(f"still running after its time_limit of {job.listener.settings.time_limit:g} s")
+            error = error.with_traceback(read_stack())
+            job.log(logging.ERROR, "%s is overdue on %s", job.listener.name, job, error=error)
+        return silence is not None or call.is_reported
+
+    def on_listening(self, destination: Destination, warns_of_duplicates: bool) -> None:
+        _log.info("%s is listening on %s", ", ".join(listener.name for listener in self._counters), destination)
+        if warns_of_duplicates and not all(listener.has_inbox for listener in self._counters):
+            _log.warning(
+                "the broker has no transactions, so processing of %s is at-least-once: "
+                "a failure between a send and the acknowledgement duplicates the send",
+                destination,
+            )
+
+    def on_consumer_error(self, destination: Destination, error: Exception) -> None:
+        problem = f"cannot consume from {destination}: {error}"
+        if problem != self.problem:
+            _log.warning("will retry: %s", problem)
+        self.problem = problem
+
+    def on_call_end(self, call: Call, now: float) -> None:
+        self.call = None
+        counters = self._counters[call.job.listener]
+        counters.duration_sum += now - call.started
+        counters.duration_counts[bisect_left(DURATION_BOUNDS, now - call.started)] += 1
+
+    def on_failed_attempt(self, job: Job, error: Exception) -> None:
+        self._counters[job.listener].count_failure(job.listener, error)
+        text = "%s failed on %s (attempt %d)"
+        job.log(logging.ERROR, text, job.listener.name, job, job.progress.attempts, error=error)
+
+    def on_decision(self, job: Job, decision: Decision, refusal: Exception | None) -> None:
+        """Report a pause or a retry. ``refusal`` is set if it follows a refused dead letter or delayed copy."""
+        if decision.action is Action.PAUSE:
+            self.on_pause(job, decision.error, is_dead_letter=refusal is not None)
+        elif decision.action is Action.RETRY:
+            job.reported_pause = None
+            self.resume()
+            self._counters[job.listener].retried += 1
+            if refusal is not None:
+                job.log(logging.WARNING, "cannot requeue %s, so it is held until its next attempt: %s", job, refusal)
+
+    def on_pause(self, job: Job, error: Exception, is_dead_letter: bool = False) -> None:
+        target = job.listener.settings.dead_letter
+        situation = f"cannot move {job} to {target}" if is_dead_letter else _describe_pause(job)
+        self.problem = f"{situation}: {summarize_error(error)}"
+        self._count_pause(job, situation, error, with_traceback=self._troubles.record(self, type(error)))
+
+    def _count_pause(self, job: Job, situation: str, error: Exception, with_traceback: bool) -> None:
+        if situation != job.reported_pause:
+            job.reported_pause = situation
+            self._counters[job.listener].paused += 1
+            text = "%s: %s; keeping the message, and trying again"
+            job.log(logging.WARNING, text, situation, summarize_error(error), error=error if with_traceback else None)
+
+    def on_waiting_for_outage(self, job: Job, reason: str) -> None:
+        self.problem = self.problem or f"{_describe_pause(job)}: {reason}"
+
+    def resume(self) -> None:
+        if self.problem is not None:
+            self.problem = None
+            self._troubles.record(self, None)
+
+    def on_finished(self, job: Job) -> None:
+        counters = self._counters[job.listener]
+        if job.removal is None:
+            counters.skipped += job.is_repeat
+            counters.processed += 1
+        elif job.removal.action is Action.REQUEUE:
+            counters.retried += 1
+        else:
+            target = job.listener.settings.dead_letter
+            job.log(logging.WARNING, "moved %s to %s: %s", job, target, job.removal.describe())
+            counters.dead_lettered += 1
+
+
+def _describe_pause(job: Job) -> str:
+    return f"{job.listener.name} is paused on {job}"

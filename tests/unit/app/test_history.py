@@ -1,0 +1,50 @@
+"""What a delivery's history means."""
+
+import pytest
+
+from jmsish.app.history import Evidence, judge
+from jmsish.app.policy import DEFAULT_MAX_DELIVERIES, Progress, RetryPolicy
+
+
+def judge_with(limit=DEFAULT_MAX_DELIVERIES, known=None, **evidence):
+    progress = None
+    if known is not None:
+        progress = Progress()
+        vars(progress).update(known)
+    return judge(Evidence(**evidence), progress, RetryPolicy(5, limit, 1, 60))
+
+
+@pytest.mark.parametrize(
+    ("case", "crashes", "attempts", "is_suspect"),
+    [
+        ({"failures": 1}, 1, 1, False),
+        ({"failures": 2}, 2, 2, True),
+        ({"failures": 1, "limit": 2}, 1, 1, True),
+        ({"failures": 5, "own_losses": 4}, 1, 1, False),
+        ({"failures": 1, "own_losses": 4, "limit": 1}, 0, 0, False),
+        ({"failures": 2, "counts_stops": True}, 2, 0, True),
+        ({"failures": 2, "is_private": True}, 2, 2, False),
+        ({"failures": 2, "returns": 19}, 2, 2, False),
+        ({"failures": 6, "known": {"crashes": 1, "attempts": 3}}, 1, 3, False),
+    ],
+)
+def test_crashes_are_the_failures_that_the_listener_cannot_explain(case, crashes, attempts, is_suspect):
+    history = judge_with(**case)
+    assert (history.crashes, history.attempts, history.is_suspect) == (crashes, attempts, is_suspect)
+
+
+@pytest.mark.parametrize(
+    ("case", "count", "limit", "reason"),
+    [
+        ({}, "failures", 8, "may crash"),
+        ({"counts_stops": True}, "failures", 30, "may crash"),
+        ({"is_younger_than_listener": True}, "failures", 30, "may crash"),
+        ({"is_younger_than_listener": True, "limit": 8}, "failures", 8, "may crash"),
+        ({}, "returns", 19, "soon delete"),
+        ({"limit": 49}, "returns", 48, "soon delete"),
+        ({"limit": 9, "returns": 9, "own_losses": 9}, "failures", 9, "soon delete"),
+    ],
+)
+def test_message_is_dead_lettered_exactly_at_its_limit(case, count, limit, reason):
+    assert judge_with(**case, **{count: limit - 1}).dead_letter_reason is None
+    assert reason in judge_with(**case, **{count: limit}).dead_letter_reason
