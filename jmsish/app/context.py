@@ -23,7 +23,7 @@ from jmsish._api.arguments import (
 )
 from jmsish._api.producer import set_properties
 from jmsish.app.bookkeeping import find_inherited, read_record
-from jmsish.client.vendors.rabbitmq_returns import RETURNS, has_returns
+from jmsish.client.vendors.rabbitmq.returns import RETURNS, has_returns
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, MessageFormatError

@@ -6,7 +6,7 @@ import sys
 from typing import NamedTuple
 
 from jmsish.app.policy import Progress, RetryPolicy
-from jmsish.client.vendors.rabbitmq_returns import MAX_RETURNS
+from jmsish.client.vendors.rabbitmq.returns import MAX_RETURNS
 
 UNLIMITED = sys.maxsize
 _SUSPECT_CRASHES = 2  # one is normal after a process was killed for any reason

@@ -27,7 +27,7 @@ from jmsish.app.routing import Listener
 from jmsish.client.connection import ClientConnection
 from jmsish.client.links import MandatoryTopic
 from jmsish.client.vendors import Vendor, vendor_of
-from jmsish.client.vendors.rabbitmq_returns import count_clean_returns, has_returns
+from jmsish.client.vendors.rabbitmq.returns import count_clean_returns, has_returns
 from jmsish.codec.message import delivery_count_of
 from jmsish.codec.message.sections import bare_offset
 from jmsish.destination import Destination, Queue

@@ -18,7 +18,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.prefetch import ByteBudget
-from jmsish.client.vendors.rabbitmq_returns import has_returns
+from jmsish.client.vendors.rabbitmq.returns import has_returns
 from jmsish.codec.states import ACCEPTED, RELEASED
 from jmsish.engine.delivery import Delivery
 

@@ -17,7 +17,7 @@ from jmsish.aio.session_guard import SessionGuard
 from jmsish.app.context import OutgoingMessage
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.vendors import vendor_of
-from jmsish.client.vendors.rabbitmq_declare import Declarer
+from jmsish.client.vendors.rabbitmq.declare import Declarer
 from jmsish.codec.message.forwarding import EncodedMessage
 from jmsish.destination import Destination
 from jmsish.errors import JMSError

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 import jmsish
-from jmsish.client.vendors.rabbitmq_returns import MAX_RETURNS, RETURNS
+from jmsish.client.vendors.rabbitmq.returns import MAX_RETURNS, RETURNS
 from jmsish.codec.message import ReceivedMessage, encode_message
 from jmsish.message import message_from
 from jmsish.message.fields import AMQP_VALUE
