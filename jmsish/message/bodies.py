@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from jmsish.errors import MessageFormatError
+from jmsish.message import json_body
 from jmsish.message.base import UNREAD, Message
 from jmsish.message.content_types import charset_of, decode_text
-from jmsish.message.fields import AMQP_VALUE, DATA, JAVA_OBJECT, PICKLED
+from jmsish.message.fields import AMQP_VALUE, DATA, JAVA_OBJECT, JSON_CONTENT_TYPE, PICKLED
 from jmsish.message.pickling import dump_pickle, load_pickle
 from jmsish.message.values import copy_mutable, copy_value
 
@@ -31,6 +32,29 @@ class TextMessage(Message):
             self._body = text
         else:
             self.text = text
+
+    @classmethod
+    def from_json(cls, value: object, *, properties: Mapping[str, Any] | None = None) -> TextMessage:
+        """Create the message that ``send(json=value, properties=properties)`` would, for example to return as a reply.
+
+        Args:
+            value: JSON values, dataclasses and pydantic models, nested in any way.
+            properties: The message's properties.
+
+        Returns:
+            A writable message with the content type ``application/json``.
+
+        Raises:
+            MessageFormatError: The value has no JSON form, or a property has an unsupported type.
+            TypeError: ``properties`` is not a mapping.
+            ValueError: A property's name is not a JMS identifier.
+        """
+        if properties is not None and not isinstance(properties, Mapping):
+            raise TypeError(f"properties must be a mapping of names to values, not {type(properties).__name__}")
+        message = cls(json_body.dumps(value))
+        message.content_type = JSON_CONTENT_TYPE
+        message.properties.update(properties or {})
+        return message
 
     @property
     def text(self) -> str | None:

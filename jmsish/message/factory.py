@@ -26,6 +26,7 @@ from jmsish.message.fields import (
     OCTET_STREAM,
     MessageSource,
 )
+from jmsish.message.fields import JSON_CONTENT_TYPE as JSON_CONTENT_TYPE
 from jmsish.message.headers import jms_annotations, read_properties, to_string
 from jmsish.message.maps import MapMessage
 from jmsish.message.streams import StreamMessage
@@ -173,9 +174,6 @@ def _is_text(data: bytes, charset: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-JSON_CONTENT_TYPE = "application/json"
 
 
 def json_message(value: object) -> TextMessage:

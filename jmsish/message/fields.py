@@ -70,6 +70,7 @@ verify only the user-id field.
 REMOTE_ERROR = "jmsish_remote_error"
 """The property that marks a reply as a failure. It holds the name of the error's type, and the body its text."""
 
+JSON_CONTENT_TYPE = "application/json"
 OCTET_STREAM = "application/octet-stream"
 JAVA_OBJECT = "application/x-java-serialized-object"
 PICKLED = "application/x-python-serialize"
