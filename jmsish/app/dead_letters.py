@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import traceback
-from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from jmsish._api.arguments import AbsoluteExpiry, OriginalIdentity
@@ -13,10 +12,7 @@ from jmsish.app.bookkeeping import RETRY_PREFIX
 from jmsish.app.context import ListenerContext, OutgoingMessage, SendOptions
 from jmsish.app.handlers import create_reply
 from jmsish.app.policy import Decision, Detail, error_text, error_type
-from jmsish.app.routing import Route
-from jmsish.client.vendors import Vendor
-from jmsish.client.vendors.rabbitmq.delay import RETURN_COUNTS
-from jmsish.client.vendors.rabbitmq.returns import RETURNS
+from jmsish.app.routing import Listener
 from jmsish.codec.message.forwarding import EncodedMessage, copy_for_forwarding, encode_smallest_copy
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message, TextMessage
@@ -24,20 +20,6 @@ from jmsish.message.fields import REMOTE_ERROR
 from jmsish.types import Long
 
 MAX_ERROR_LENGTH = 1000
-
-# Instructions that would route, schedule, expire or de-duplicate a copy. They occur as properties or as annotations.
-_INSTRUCTIONS = (
-    # RabbitMQ, which also has Vendor.routing_properties
-    "x-cc", "x-delay", "x-stream-offset", RETURNS,
-    # Artemis
-    "_AMQ_DUPL_ID", "_AMQ_ROUTING_TYPE", "_AMQ_SCHED_DELIVERY", "x-opt-delivery-delay", "x-opt-routing-type",
-    # ActiveMQ Classic, which also has the prefixes below
-    "scheduledJobId",
-    # Service Bus
-    "x-opt-scheduled-enqueue-time",
-    "JMSXDeliveryCount", "JMS_AMQP_TTL",
-)  # fmt: skip
-_INSTRUCTION_PREFIXES = ("AMQ_SCHEDULED_", "_AMQ_ROUTE_TO", "x-opt-delivery-", RETRY_PREFIX)
 
 
 class Retry(NamedTuple):
@@ -58,10 +40,12 @@ def default_dead_letter_queue(source: Destination, subscription: str | None) -> 
 
 
 def create_dead_letter(
-    message: Message, route: Route, decision: Decision, attempts: int, vendor: Vendor
+    message: Message, listener: Listener, decision: Decision, attempts: int, vendor: object = None
 ) -> OutgoingMessage:
     """Return a persistent copy of the message that never expires, with properties that describe the failure."""
-    letter, source, target = _copy_data(message, vendor), route.settings.source, route.settings.dead_letter
+    letter = _copy_data(message)
+    source = listener.settings.source
+    target = listener.settings.dead_letter
     for name in bookkeeping.DEAD_LETTER_RECORD:  # they may describe a failure elsewhere
         letter.properties.pop(name, None)
     if decision.detail is Detail.NOTHING:
@@ -78,7 +62,7 @@ def create_dead_letter(
     record |= bookkeeping.record_route(message.annotations)
     if source.destination.is_topic:
         record[bookkeeping.ORIGINAL_SUBSCRIPTION] = source.subscription or ""
-        record[bookkeeping.ORIGINAL_CLIENT_ID] = source.subscription and route.facts.client_id
+        record[bookkeeping.ORIGINAL_CLIENT_ID] = source.subscription and listener.facts.client_id
     letter.properties.update({name: value for name, value in record.items() if value is not None})
     return OutgoingMessage(target, letter, {"priority": message.jms_priority})
 
@@ -89,7 +73,7 @@ def create_retry(
     attempts: int,
     delay: float,
     now: int,
-    vendor: Vendor,
+    vendor: object = None,
     delay_queue: Destination | None = None,
 ) -> OutgoingMessage:
     """Return a copy that is due ``delay`` seconds after ``now``, which is in milliseconds since the epoch.
@@ -97,7 +81,7 @@ def create_retry(
     It keeps every header that a selector can test, because it must match the listener's selector again. With a
     ``delay_queue``, it goes there instead of having a delivery delay.
     """
-    retry = _copy_data(message, vendor, () if delay_queue is None else RETURN_COUNTS)
+    retry = _copy_data(message)
     for name, value in Retry(attempts, now + int(delay * 1000) + 1, message.jms_expiration)._asdict().items():
         retry.properties[RETRY_PREFIX + name] = Long(value)
     retry.properties[bookkeeping.RETRY_QUEUE] = str(queue)
@@ -136,18 +120,13 @@ def _name_topic(message: Message) -> str | None:
     return str(destination) if destination is not None and destination.is_topic else None
 
 
-def _copy_data(message: Message, vendor: Vendor, omit_annotations: Iterable[str] = ()) -> Message:
-    copy = copy_for_forwarding(message, [*_find_instructions(message.annotations, vendor), *omit_annotations])
-    for name in _find_instructions(message.properties, vendor):
-        copy.properties.pop(name, None)
+def _copy_data(message: Message) -> Message:
+    """Return a copy without the record of an earlier retry."""
+    copy = copy_for_forwarding(message)
+    for name in message.properties:
+        if name.startswith(RETRY_PREFIX):
+            del copy.properties[name]
     return copy
-
-
-def _find_instructions(names: Iterable[Any], vendor: Vendor) -> list[str]:
-    known = (*_INSTRUCTIONS, *vendor.routing_properties)
-    return [
-        name for name in names if isinstance(name, str) and (name in known or name.startswith(_INSTRUCTION_PREFIXES))
-    ]
 
 
 def _describe(error: Exception) -> str:

@@ -18,6 +18,7 @@ from jmsish.codec.encoder import (
     encode_timestamp,
     encode_uint,
 )
+from jmsish.codec.message.instructions import is_forwarded, without_instructions
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
     MESSAGE_ANNOTATIONS,
@@ -181,7 +182,7 @@ def _encode_annotations(
     delay_annotation: str | None,
     basic_type: str | None,
 ) -> bytes:
-    """Encode the JMS annotations, plus any others that a forwarded message arrived with."""
+    """Encode the JMS annotations, plus those that a forwarded message inherits."""
     reply_to_type = None if message._reply_to is None else message._reply_to.kind_byte
     has_no_others = message._source is None or message._source.prefix.annotations.keys() <= JMS_ANNOTATIONS
     if has_no_others and not delivery_time and basic_type is None:
@@ -195,7 +196,10 @@ def _encode_annotations(
     if basic_type is not None:
         parts += (_BASIC_TYPE, encode_string(basic_type))
     if message._source is not None:
-        for key, value in message._source.prefix.annotations.items():
+        others = message._source.prefix.annotations
+        if is_forwarded(message):
+            others = without_instructions(others)
+        for key, value in others.items():
             # A repeated key makes the map unreadable.
             if key not in JMS_ANNOTATIONS and key != delay_annotation and key != BASIC_TYPE:
                 parts += (encode_symbolic(key), encode(value))
@@ -237,9 +241,14 @@ def _encode_properties(
 
 def _encode_application_properties(message: Message) -> bytes:
     source = message._source
-    if source is not None and message._locked_properties:
-        return source.encoded_application_properties()
-    return _application_property_section(message._properties)
+    # A received message's properties are locked until they are cleared, so the application has set any unlocked ones.
+    if source is None or not message._locked_properties:
+        return _application_property_section(message._properties)
+    if source.has_application_properties and is_forwarded(message):
+        kept = without_instructions(message._properties)
+        if len(kept) < len(message._properties):
+            return _application_property_section(kept)
+    return source.encoded_application_properties()
 
 
 def _application_property_section(properties: Mapping[str, Any]) -> bytes:

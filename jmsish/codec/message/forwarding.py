@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
+from typing import Any
 
 from jmsish.codec.encoder import encode, encode_described, encode_map
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.encoder import encode_message
+from jmsish.codec.message.instructions import is_forwarded, without_instructions
 from jmsish.codec.message.sections import MESSAGE_ANNOTATIONS, Header, encode_symbolic, split_header
 from jmsish.message import BytesMessage, Message, fields
 
@@ -21,21 +23,37 @@ class EncodedMessage(BytesMessage):
 def copy_for_forwarding(message: Message, omit_annotations: Collection[str] = ()) -> Message:
     """Return a copy whose properties are kept, with their names and types, and are writable.
 
-    The copy lacks the message annotations named in ``omit_annotations``.
+    The copy lacks the message annotations named in ``omit_annotations``, and the properties that were instructions to
+    the broker. Once they are writable, the encoder could not tell those from the application's own.
     """
     clone = copy.copy(message)
+    if clone._locked_properties and is_forwarded(clone):
+        clone._properties = without_instructions(clone._properties)
     clone._locked_properties = False
-    source = clone._source
-    if isinstance(source, ReceivedMessage) and any(name in omit_annotations for name in source.prefix.annotations):
-        parts: list[bytes] = []
-        for name, value in source.prefix.annotations.items():
-            if name not in omit_annotations:
-                parts += (encode_symbolic(name), encode(value))
-        payload = memoryview(source.payload)
-        header = payload[: split_header(source.payload)[1]]
-        annotations = encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))
-        clone._source = ReceivedMessage(b"".join((header, annotations, payload[source.bare :])))
+    annotations = {} if clone._source is None else clone._source.prefix.annotations
+    if any(name in annotations for name in omit_annotations):
+        _replace_annotations(clone, {name: annotations[name] for name in annotations if name not in omit_annotations})
     return clone
+
+
+def set_annotation(message: Message, name: str, value: object) -> None:
+    """Set a message annotation of a copy of a received message."""
+    assert message._source is not None
+    _replace_annotations(message, {**message._source.prefix.annotations, name: value})
+
+
+def _replace_annotations(message: Message, annotations: Mapping[Any, Any]) -> None:
+    source = message._source
+    assert isinstance(source, ReceivedMessage)
+    parts: list[bytes] = []
+    for name, value in annotations.items():
+        parts += (encode_symbolic(name), encode(value))
+    payload = memoryview(source.payload)
+    header = payload[: split_header(source.payload)[1]]
+    section = encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))
+    if type(source) is not ReceivedMessage and message._locked_body:
+        source.encoded_body()  # This raises for a streamed body, which the new source would lack.
+    message._source = ReceivedMessage(b"".join((header, section, payload[source.bare :])))
 
 
 def encode_smallest_copy(message: Message) -> bytes:
