@@ -55,7 +55,11 @@ def settings_table(cls, keys=None):
 
 def other_qpid_options():
     ignored = ", ".join(f"`{name}`" for name in sorted(WITHOUT_EFFECT))
-    rows = [[f"`{name}`", f"`{value}`" if value else "", advice] for name, (value, advice) in QPID_UNSUPPORTED.items()]
+    rows = [
+        [f"`{name}`", f"`{value}`" if value else "", advice]
+        for name, (value, advice) in QPID_UNSUPPORTED.items()
+        if name not in QPID_NAMES
+    ]
     unsupported = table(["Unsupported option", "Accepted value", "Alternative"], rows)
     return f"{unsupported}\n\nThese options are accepted and ignored: {ignored}."
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from jmsish.client.vendors import vendor_of
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.states import ACCEPTED, RELEASED, DeliveryState, Modified
 from jmsish.codec.termini import CONFIGURATION, UNSETTLED_STATE, Source, Target
@@ -77,15 +78,18 @@ def consumer_source(
 ) -> Source:
     """Return a consumer's source. Its default outcome applies to deliveries that are rolled back or never settled."""
     failed: DeliveryState = Modified(delivery_failed=True) if profile.has(MODIFIED) else RELEASED
+    vendor = vendor_of(profile)
+    timeout = vendor.durable_subscription_timeout if durable else vendor.subscription_timeout
     return Source(
         address=address,
         durable=UNSETTLED_STATE if durable else _queue_durability(profile, destination),
         expiry_policy="never" if durable else "link-detach",
+        timeout=timeout if destination.is_topic else 0,
         distribution_mode="copy" if browsing or durable else None,
         filter=filters or None,
         default_outcome=ACCEPTED if presettled else failed,
         outcomes=OUTCOMES if profile.has(MODIFIED) else OUTCOMES[:3],
-        capabilities=(destination.capability, *capabilities),
+        capabilities=(*_node_capabilities(profile, destination), *capabilities),
     )
 
 
@@ -95,7 +99,14 @@ def producer_target(profile: Profile, destination: Destination | None, address: 
         return Target(address=address)
     durable = _queue_durability(profile, destination)
     extra = (_REJECT_UNROUTABLE,) if isinstance(destination, MandatoryTopic) else ()
-    return Target(address=address, durable=durable, capabilities=(destination.capability, *extra))
+    return Target(address=address, durable=durable, capabilities=(*_node_capabilities(profile, destination), *extra))
+
+
+def _node_capabilities(profile: Profile, destination: Destination) -> tuple[str, ...]:
+    """Return the capability that tells the broker a queue from a topic, unless the address alone must do that."""
+    if destination.capability == Topic.capability and not vendor_of(profile).takes_topic_capability:
+        return ()
+    return (destination.capability,)
 
 
 def _queue_durability(profile: Profile, destination: Destination) -> int:
@@ -118,7 +129,7 @@ def find_unmet_request(link: Link, profile: Profile, browsing: bool) -> str | No
     requested = link.source.filter or {}
     applied = (link.remote_source.filter or {}) if isinstance(link.remote_source, Source) else {}
     for name in _FILTER_DESCRIPTORS:
-        if name not in requested:
+        if name not in requested or (name == _NO_LOCAL and not vendor_of(profile).confirms_no_local):
             continue
         confirmed = _find_filter(name, applied)
         if confirmed is None:

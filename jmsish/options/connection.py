@@ -71,6 +71,9 @@ class ConnectionOptions(ValidatedOptions):
     has another consumer of the queue."""
     local_priority: bool = option(False, FLAG)
     """Whether a consumer sorts prefetched messages by priority."""
+    local_message_expiry: bool = option(True, FLAG)
+    """Whether consumers and browsers filter out messages that have expired by this machine's clock. False leaves expiry
+    to the broker, for wrong clocks or a renamed dead-letter queue."""
     connect_timeout: float | None = option(15, _TIMEOUT)
     """Seconds for connecting, including all handshakes. None is unlimited."""
     request_timeout: float | None = option(60, _TIMEOUT)

@@ -24,6 +24,7 @@ class OptionKeywords(TypedDict, total=False):
     rabbitmq_stream_offset: Literal["first", "last", "next"] | int
     cancel_on_commit: Literal["auto", "always", "never"]
     local_priority: bool
+    local_message_expiry: bool
     connect_timeout: float | timedelta | None
     request_timeout: float | timedelta | None
     send_timeout: float | timedelta | None

@@ -39,6 +39,7 @@ QPID_NAMES: Mapping[str, tuple[str, Callable[[str, str], Any]]] = {
     "jms.prefetchPolicy.durableTopicPrefetch": ("durable_topic_prefetch", _LIMIT.read),
     "jms.prefetchPolicy.queueBrowserPrefetch": ("browser_prefetch", _LIMIT.read),
     "jms.forceSyncSend": ("force_sync_send", FLAG.read),
+    "jms.localMessageExpiry": ("local_message_expiry", FLAG.read),
     "jms.localMessagePriority": ("local_priority", FLAG.read),
     "jms.validatePropertyNames": ("validate_property_names", FLAG.read),
     "jms.connectTimeout": ("connect_timeout", _TIMEOUT_MS.read),
@@ -118,7 +119,8 @@ _USE_ASYNC_SEND = "send with on_completion, in a transaction, or with DeliveryMo
 QPID_UNSUPPORTED: Mapping[str, tuple[str | None, str]] = {
     "jms.awaitClientID": ("true", "set jms.clientID, or remove the option"),
     "jms.forceAsyncSend": ("false", _USE_ASYNC_SEND),
-    "jms.localMessageExpiry": ("true", "expired messages are always filtered; send without a time to live"),
+    # `QPID_NAMES` takes precedence. The key stays because this mapping is public.
+    "jms.localMessageExpiry": ("true", "it is supported, as local_message_expiry"),
     "jms.messageIDPolicy.*": ("default", "message IDs are always strings; put other IDs in jms_correlation_id"),
     "jms.prefetchPolicy.maxPrefetchSize": (None, "set the prefetch itself with jms.prefetchPolicy.all"),
     "jms.presettlePolicy.*": ("false", f"consume with AcknowledgeMode.NONE; {_USE_ASYNC_SEND}"),

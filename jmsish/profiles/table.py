@@ -73,8 +73,13 @@ _ALL = (
     Profile(
         name="qpidd",
         title="Apache Qpid C++ broker (qpidd)",
-        lacks={DELAY: "qpidd has no delayed delivery: it would deliver immediately"},
-        rejected="dead letter",
+        lacks={
+            SHARED: "qpidd has no shared subscriptions: bind a queue to the exchange, and let the consumers share that",
+            DELAY: "qpidd has no delayed delivery: it would deliver immediately",
+            PRIORITIES: _IN_ORDER.format("a default qpidd queue"),
+        },
+        outcomes_in_transaction=("accepted",),
+        rejected="dropped",
     ),
     # What a router supports depends on the address, so the client finds out for each link.
     Profile(name="dispatch", tested=True, title="Qpid Dispatch or Skupper router", rejected="unknown"),

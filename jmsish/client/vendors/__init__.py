@@ -52,8 +52,8 @@ class Vendor:
     """
     counts_subscription_stops: bool = False
     """A durable subscription counts a failed delivery for each unfinished message, even at a clean detach."""
-    discards_unheard: bool = False
-    """A message for a topic without subscribers is accepted, and no option makes the broker report that."""
+    discards_unheard: bool = True
+    """A message for a topic without subscribers may be accepted. False only if the broker is known to report that."""
     uses_drained_credit_twice: bool = False
     """A queue can assign one message to new credit, and another to a drain that closely follows it.
 
@@ -71,36 +71,62 @@ class Vendor:
     """Why a message cannot be retried by sending a copy of it to its queue. None if it can."""
     max_transaction_messages: int | None = None
     """The most messages that one transaction may hold. None if there is no known limit."""
-    routing_properties: tuple[str, ...] = ()
-    """Application properties by which the broker routes a message to further queues, so a copy must not keep them."""
+    takes_topic_capability: bool = True
+    """A link to a topic may have the capability ``topic``."""
+    temporary_topic_capabilities: tuple[str, ...] = ()
+    """The capabilities that a temporary topic needs besides ``temporary-topic``."""
+    subscription_timeout: int = 0
+    """The source timeout of a non-durable subscription, in seconds (Part 3, 3.5.3)."""
+    durable_subscription_timeout: int = 0
+    """The source timeout of a durable subscription, in seconds."""
+    has_subscription_queues: bool = False
+    """A durable subscription is a plain queue, which the client must delete or replace; see `qpidd`."""
+    confirms_no_local: bool = True
+    """The broker's attach lists the no-local filter if it applies it."""
+    confirms_coordinator: bool = True
+    """The broker answers a coordinator's attach with a coordinator. Otherwise an ordinary target means success."""
+    relay_drops_unroutable: bool = False
+    """The anonymous relay accepts a message for a missing destination, so each destination needs a link."""
+    has_concurrent_transacted_units: bool = True
+    """A listener's units may each have a consumer. Otherwise they share one, without transactions, for group order."""
 
-
-_RABBITMQ_ROUTING_PROPERTIES = ("CC", "BCC")
 
 _STANDARD = Vendor()
 _VENDORS = {
-    "jmsish": Vendor(delay_remedy=None),
-    "artemis": Vendor(redelivery=artemis.DrainTwice, discards_unheard=True),
+    "jmsish": Vendor(delay_remedy=None, discards_unheard=False),
+    "artemis": Vendor(redelivery=artemis.DrainTwice),
     "activemq": Vendor(
         redelivery=activemq.choose_redelivery,
         forgets_detached_links=True,
         loses_subscription_credit=True,
         counts_subscription_stops=True,
-        discards_unheard=True,
         uses_drained_credit_twice=True,
         holds_expired=activemq.is_dead_letter_queue,
         delay_remedy='ActiveMQ Classic ignores delivery_delay unless its broker element has schedulerSupport="true"',
         prepare_delayed=remove_schedule,
     ),
-    "broker-j": Vendor(discards_unheard=True),
+    "qpidd": Vendor(
+        temporary_topic_capabilities=("topic",),  # Otherwise it becomes a queue.
+        # qpidd ignores the expiry policy. Without a timeout, it deletes a subscription at any detach, and never else.
+        subscription_timeout=1,
+        durable_subscription_timeout=2**31 - 1,
+        has_subscription_queues=True,
+        confirms_no_local=False,
+        confirms_coordinator=False,
+        relay_drops_unroutable=True,
+        has_concurrent_transacted_units=False,
+    ),
+    # A router releases an unheard message, and would block a copy for a queue that has no route.
+    "dispatch": Vendor(discards_unheard=False),
     "rabbitmq": Vendor(
         source_filters=start_filter,
         is_stream=is_stream,
         needs_data_body=True,
         requeue_refusal="RabbitMQ has no delayed delivery, and gets delay queues only with declare=True",
-        routing_properties=_RABBITMQ_ROUTING_PROPERTIES,
+        discards_unheard=False,
+        # From a product with "jms" in its name, 4.4 takes it for a request to its commercial JMS plugin.
+        takes_topic_capability=False,
     ),
-    "rabbitmq-3": Vendor(routing_properties=_RABBITMQ_ROUTING_PROPERTIES),
     "servicebus": Vendor(
         redelivery=servicebus_locks.PeekLock,
         check_source=servicebus.check_source,

@@ -1,0 +1,62 @@
+"""Deletes durable subscriptions on qpidd, the Qpid C++ broker.
+
+qpidd keeps a subscription in the queue ``CLIENT_ID_NAME``. It refuses the link without a source by which other brokers
+look one up, and it neither replaces a subscription whose definition has changed, nor reveals that definition.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from jmsish.client.connection_session import ConnectionSession, ControlLink
+from jmsish.client.errors import wrap_error
+from jmsish.client.links import convert_attach_errors
+from jmsish.client.operations import Procedure
+from jmsish.codec.termini import UNSETTLED_STATE, Source, Target
+from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError
+
+_ANY_EXCHANGE = "amq.direct"
+"""The link's name alone selects the subscription, but its source must be an exchange. This one always exists."""
+
+
+class QpiddSubscriptions:
+    """The durable subscriptions of one connection."""
+
+    def __init__(self, session: ConnectionSession) -> None:
+        self._session = session
+        self._definitions: dict[str, object] = {}
+
+    def prepare_deletion(self, name: str) -> Procedure[Procedure[object]]:
+        """Find a subscription, and return the procedure that deletes it."""
+        yield from self._check_unused(name)
+        source = Source(address=_ANY_EXCHANGE, durable=UNSETTLED_STATE, expiry_policy="never", capabilities=("topic",))
+        control = yield from self._attach(name, name, source)
+        return control.close()
+
+    def replace_if_changed(self, name: str, definition: object) -> Procedure[None]:
+        """Delete a subscription that this connection last used with another definition (JMS 3.1, 8.3.3)."""
+        if self._definitions.get(name, definition) != definition:
+            with suppress(InvalidDestinationError):
+                delete = yield from self.prepare_deletion(name)
+                yield from delete
+        self._definitions[name] = definition
+
+    def _check_unused(self, name: str) -> Procedure[None]:
+        """Raise if the queue is missing or has a subscriber. qpidd would delete it even under another connection."""
+        connection = self._session.connection
+        source = Source(address=f"{connection.client_id or ''}_{name}", capabilities=("queue",))
+        try:
+            control = yield from self._attach(name, connection.unique_name("lookup"), source)
+        except JMSError as error:
+            if error.condition != "amqp:precondition-failed":
+                raise
+            text = f"cannot unsubscribe from {name!r}: close its consumer on the other connection"
+            raise wrap_error(IllegalStateError, text, error, "link") from error
+        yield from control.close()
+
+    def _attach(self, name: str, link_name: str, source: Source) -> Procedure[ControlLink]:
+        with convert_attach_errors(f"to the subscription {name[:80]!r}"):
+            link = self._session.begin().receiver(link_name, source=source, target=Target())
+        control = ControlLink(self._session, link, f"durable subscription {name!r}")
+        yield from control.wait_attached()
+        return control
