@@ -33,6 +33,10 @@ _SECRET_MARKER = re.compile(r"@|(?:password|passwd|pass|pwd|secret|token|key|sig
 _OPTION_NAME = re.compile(r"(?:jms|amqp|transport|failover|proxy|sasl|provider|discovery)\.[\w.-]+")
 # An option value may contain commas, so split only before a scheme or a connection string.
 _URL_SEPARATOR = re.compile(r",(?=\s*(?:[a-z][\w+.-]*://|Endpoint=))", re.I)
+_NEXT_URL = re.compile(rf"[;,]\s*(?:{'|'.join(map(re.escape, (*_SCHEMES, *_SCHEME_ALIASES)))})://", re.I)
+# A password may contain a separator too, so it takes a whole address before one to make a list.
+_URL_LIST = re.compile(rf"(?:^[\w+]+://|@)(?:\[[:.%\w]+\]|[\w.-]+)(?::\d+)?(?:/[^@;,\s]*)?\s*{_NEXT_URL.pattern}", re.I)
+_LIST_ADVICE = "it lists several brokers; use failover:(amqp://a,amqp://b), with commas"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -220,6 +224,8 @@ class _Parser:
             values.update(parsed.options, username=parsed.key_name, password=parsed.key)
         address, _, query = url.partition("?")
         scheme = self._parse_scheme(address)
+        if _URL_LIST.search(address):
+            raise self._error(url, f"{_LIST_ADVICE}; in a password, write ; as %3B and , as %2C")
         userinfo, has_userinfo, location = address.partition("://")[2].rpartition("@")
         authority, _, path = location.partition("/")
         endpoint = self._parse_authority(url, scheme, authority)
@@ -227,7 +233,7 @@ class _Parser:
             raise self._error(url, "it has a path or fragment; select a virtual host with ?amqp.vhost=NAME")
         if not re.fullmatch(r"[!-~]*", path):
             raise self._error(url, "the path has a character that must be written as %XX")
-        own_options = self._parse_query(url, query)
+        own_options = self._parse_broker_query(url, query)
         if scheme not in _SECURE_SCHEMES:
             self.reject_tls_options(own_options, url)
         values.update(own_options)
@@ -286,6 +292,14 @@ class _Parser:
             hint = "; in a password, write ? as %3F" if "@" in url.partition("?")[2] else ""
             raise self._error(url, f"the port must be a number from 1 to 65535{hint}")
         return {"host": host, "port": int(port)}
+
+    def _parse_broker_query(self, url: str, query: str) -> dict[str, Any]:
+        if not _NEXT_URL.search(query):
+            return self._parse_query(url, query)
+        # A text option may contain a URL. Any other option's error would quote the next URL, with its password.
+        with suppress(ValueError):
+            return self._parse_query(url, query)
+        raise self._error(url, _LIST_ADVICE)
 
     def _parse_query(self, url: str, query: str) -> dict[str, Any]:
         values: dict[str, Any] = {}
