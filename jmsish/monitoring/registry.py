@@ -3,25 +3,25 @@
 from __future__ import annotations
 
 import logging
+import os
 import threading
-from collections import deque
-from concurrent.futures import Future, wait
-from time import monotonic
 from typing import Final
 
 from prometheus_client import REGISTRY, CollectorRegistry
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
+from jmsish.monitoring.collector_runner import CollectorRunner, Result
+
 _log = logging.getLogger("jmsish.app")
 
 COLLECT_SECONDS = 5.0  # half of Prometheus's default timeout
-_PATIENCE_SECONDS: Final = 0.05
+"""A collector that has run for this long is stuck, and the others no longer wait for it."""
+_GRACE_SECONDS: Final = 1.0  # lets those others still make their scrape
 
-_Result = Future[list[Metric]]
-
+_runner = CollectorRunner()
 _lock = threading.Lock()
-_late: dict[Collector, _Result] = {}
+_late: dict[Collector, Result] = {}
 """The collections that have missed their scrape. No second one starts beside them."""
 _reported: set[Collector] = set()
 
@@ -33,8 +33,10 @@ def collect_registry() -> list[Metric]:
     with _lock:
         earlier = {each: _late.pop(each) for each in collectors if each in _late}
     running = {each: result for each, result in earlier.items() if not result.done()}
-    started = {each: _Result() for each in collectors if each not in running}
-    _run_collectors(started)
+    # Those that have been late go last, where they delay no other.
+    in_order = sorted(collectors, key=lambda each: each in _reported)
+    started = {each: _runner.submit(each) for each in in_order if each not in running}
+    _runner.run(COLLECT_SECONDS + _GRACE_SECONDS, stuck_after=COLLECT_SECONDS)
     metrics = list(CollectorRegistry(target_info=REGISTRY.get_target_info()).collect())
     ready = []
     for collector in collectors:
@@ -47,30 +49,21 @@ def collect_registry() -> list[Metric]:
     return metrics + [metric for result in ready for metric in result.result()]
 
 
-def _keep_for_next_scrape(collector: Collector, result: _Result) -> None:
+def _keep_for_next_scrape(collector: Collector, result: Result) -> None:
     with _lock:
         _late[collector] = result
     if collector not in _reported:
         _reported.add(collector)
-        _log.warning("%r takes over %g s to collect, so its metrics are late or missing", collector, COLLECT_SECONDS)
+        _log.warning("%r was not collected in %g s, so its metrics are late or missing", collector, COLLECT_SECONDS)
 
 
-def _run_collectors(results: dict[Collector, _Result]) -> None:
-    """Run the collectors in one thread, and add another whenever the rest are kept waiting."""
-    waiting, deadline = deque(results.items()), monotonic() + COLLECT_SECONDS
-    while waiting:
-        threading.Thread(target=_collect, args=[waiting], name="jmsish-collector", daemon=True).start()
-        wait(results.values(), _PATIENCE_SECONDS)
-    wait(results.values(), max(deadline - monotonic(), 0))
+def _reset_after_fork() -> None:
+    """Forget the parent's threads, which do not exist in the child."""
+    global _runner, _lock
+    _runner = CollectorRunner()
+    _lock = threading.Lock()
+    _late.clear()
 
 
-def _collect(waiting: deque[tuple[Collector, _Result]]) -> None:
-    while True:
-        try:
-            collector, result = waiting.popleft()
-        except IndexError:
-            return
-        try:
-            result.set_result(list(collector.collect()))
-        except BaseException as error:
-            result.set_exception(error)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_after_fork)

@@ -1,12 +1,17 @@
 """Collecting the application's metrics."""
 
+import os
+import subprocess
+import sys
 import threading
+import time
 
 import pytest
 
+import jmsish
 from jmsish.monitoring import MonitoringServer
 from tests.support.app import TIMEOUT, wait_for
-from tests.support.monitoring import scrape
+from tests.support.monitoring import probes, scrape
 
 prometheus_client = pytest.importorskip("prometheus_client")
 
@@ -28,3 +33,66 @@ def test_late_collector_is_served_by_the_next_scrape_and_runs_once_at_a_time(mon
         wait_for(lambda: scrape(server.url).get(("slow",)) == 1)
         release.release(100)
     assert caplog.text.count("gauge:slow") + caplog.text.count("Gauge(slow)") == 1
+
+
+@pytest.fixture
+def add_gauge(monkeypatch):
+    from jmsish.monitoring import registry
+
+    collectors = prometheus_client.CollectorRegistry()
+    monkeypatch.setattr(registry, "REGISTRY", collectors)
+    monkeypatch.setattr(registry, "_runner", registry.CollectorRunner())
+    return lambda name, read: prometheus_client.Gauge(name, "A gauge.", registry=collectors).set_function(read)
+
+
+def test_collectors_share_one_thread_across_scrapes(add_gauge):
+    threads = set()
+
+    def query():
+        threads.add(threading.current_thread())
+        time.sleep(0.06)
+        return 1
+
+    for name in "ab":
+        add_gauge(name, query)
+    with MonitoringServer("127.0.0.1:0") as server:
+        assert [scrape(server.url) for _ in range(2)] == [{("a",): 1, ("b",): 1}] * 2
+    assert len(threads) == 1
+
+
+def test_stuck_collector_costs_one_thread_and_hides_nothing_else(add_gauge, monkeypatch):
+    release = threading.Event()
+    threads = []
+
+    def query():
+        threads.append(threading.current_thread())
+        return 7
+
+    add_gauge("stuck", lambda: query() * release.wait(TIMEOUT))
+    add_gauge("quick", query)
+    with jmsish.EmbeddedBroker() as broker, MonitoringServer("127.0.0.1:0", broker) as server:
+        with monkeypatch.context() as patch:
+            patch.setattr("jmsish.monitoring.registry.COLLECT_SECONDS", 0.2)
+            assert ("jmsish_broker_connections",) in scrape(server.url)
+        assert [scrape(server.url)["quick",] for _ in range(3)] == [7] * 3
+        assert probes(server.url) == (200, 200)
+        release.set()
+        wait_for(lambda: ("stuck",) in scrape(server.url))
+        scrape(server.url)
+    assert len(set(threads)) == 2
+    assert threads[-2:] == [threads[0]] * 2
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_forked_process_gets_a_thread_of_its_own():
+    program = """if True:
+        import os
+        from jmsish.monitoring.registry import collect_registry
+
+        count = len(collect_registry())
+        if os.fork() == 0:
+            os._exit(len(collect_registry()) != count)
+        assert os.wait()[1] == 0
+    """
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=TIMEOUT)
