@@ -228,6 +228,7 @@ class RelayLoop:
         return is_busy
 
     def _send_rows(self) -> bool:
+        self._reader.begin_turn()
         try:
             is_busy = self._sender.send_next()
         except JMSError:

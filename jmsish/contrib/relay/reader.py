@@ -11,7 +11,10 @@ _UNLIMITED = 1 << 20
 
 
 class BatchReader:
-    """Reads the delayed rows that are due, and then the ordinary rows with the lowest IDs.
+    """Reads the delayed rows that are due, and the ordinary rows with the lowest IDs.
+
+    Each kind gets half of a batch. A sender drops the rest of its batch when its time is up or a row is refused, so the
+    two kinds also take turns to go first.
 
     Attributes:
         next_due: When the first delayed row will be due, as of the last read. It is None if a row was due already.
@@ -23,15 +26,32 @@ class BatchReader:
         self._max_bytes = max_bytes
         # To measure a message, MySQL reads it. So a read measures only about as many rows as the last one could take.
         self._max_rows = _UNLIMITED
+        # The destinations whose due rows go second in their next turn. With order="group", destinations take turns
+        # too, so one flag for all could give the same order to a destination every time.
+        self._yielding: set[str] = set()
+        self._due_destination: str | None = None  # that of the first due row of this turn
+
+    def begin_turn(self) -> None:
+        """Let the other kind of row go first. A sender may read several times in one turn."""
+        if self._due_destination is not None:
+            self._yielding ^= {self._due_destination}
+            self._due_destination = None
 
     def read(self, selection: Selection, limit: int, storage: Storage) -> Sequence[Row]:
         first, now = storage.find_first_delayed(), now_milliseconds()
         has_due_rows = first is not None and due_time(first) <= now
         self.next_due = None if first is None or has_due_rows else due_time(first)
         due: Sequence[Row] = ()
-        if has_due_rows:  # they get half of the batch, so that they hold up no other row
+        if has_due_rows:
             due = self._read_range(selection._replace(due_at=now), max(limit // 2, 1), storage)
-        return [*due, *self._read_range(selection, limit - len(due), storage)] if len(due) < limit else due
+        else:
+            self._yielding.clear()
+        ordinary = self._read_range(selection, max(limit - len(due), 1), storage)
+        if due and selection.only is None:  # the retry of a blocked destination is not a turn
+            self._due_destination = self._due_destination or due[0].destination
+            if self._due_destination in self._yielding:
+                return [*ordinary, *due][:limit]
+        return [*due, *ordinary][:limit]
 
     def _read_range(self, selection: Selection, limit: int, storage: Storage) -> Sequence[Row]:
         max_rows = self._max_rows

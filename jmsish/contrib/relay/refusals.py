@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterable
 from typing import Any
 
 from jmsish.codec import conditions
+from jmsish.contrib.delayed_rows import FIRST_ORDINARY_ID
 from jmsish.contrib.storage import Row
 from jmsish.errors import (
     InvalidDestinationError,
@@ -37,6 +39,8 @@ def is_unsendable(error: SendError) -> bool:
 class Refusals:
     """For how long each destination has been missing, or has refused its first row.
 
+    Due and ordinary rows take turns, so a destination has a first row of each kind, and each has its own period.
+
     Args:
         missing_grace: Seconds for which a destination must stay missing or forbidden.
         max_pause: Seconds for which a destination must keep refusing one row.
@@ -45,32 +49,42 @@ class Refusals:
     def __init__(self, missing_grace: float, max_pause: float | None) -> None:
         self._missing_grace = missing_grace
         self.max_pause = max_pause
-        self._missing: dict[str, float] = {}
-        self._refused: dict[str, tuple[object, float]] = {}  # the row's identity, and since when
+        self._missing: dict[object, float] = {}
+        self._refused: dict[object, tuple[object, float]] = {}  # the row's identity, and since when
 
-    def forget(self, destination: str) -> None:
-        """Record that a destination has accepted a row."""
-        self._missing.pop(destination, None)
-        self._refused.pop(destination, None)
+    def forget(self, rows: Iterable[Row]) -> None:
+        """Record that the broker has accepted some rows."""
+        if self._missing or self._refused:
+            for row in rows:
+                key = _read_destination_and_kind(row)
+                self._missing.pop(row.destination, None)
+                self._missing.pop(key, None)
+                self._refused.pop(key, None)
 
     def is_permanent(self, row: Row, error: JMSError, behind_router: bool) -> bool:
         """Record that a row was refused while no other was being sent on its session, and return the verdict."""
         now = time.monotonic()
-        if isinstance(error, (InvalidDestinationError, JMSSecurityError)) or error.condition in _INVALID_MESSAGE:
+        key = _read_destination_and_kind(row)
+        is_missing = isinstance(error, (InvalidDestinationError, JMSSecurityError))
+        if is_missing or error.condition in _INVALID_MESSAGE:
             # The grace period is per destination, so that a thousand rows for it wait only once.
-            since = self._missing.setdefault(row.destination, now)
+            since = self._missing.setdefault(row.destination if is_missing else key, now)
             _trim(self._missing)
             return now - since >= self._missing_grace
         if error.condition is None and (behind_router or not isinstance(error, SendRejectedError)):
             return False  # a timeout, or a router whose path is down: neither says anything about the row
-        identity, since = self._refused.get(row.destination, (None, now))
+        identity, since = self._refused.get(key, (None, now))
         if identity != row.identity:
-            self._refused[row.destination] = row.identity, (since := now)
+            self._refused[key] = row.identity, (since := now)
             _trim(self._refused)
         # A queue that is full for now refuses in the same way as one that is too small for this message.
         return self.max_pause is not None and now - since >= self.max_pause
 
 
-def _trim(by_destination: dict[str, Any]) -> None:
+def _read_destination_and_kind(row: Row) -> tuple[str, bool]:
+    return row.destination, row.id < FIRST_ORDINARY_ID
+
+
+def _trim(by_destination: dict[object, Any]) -> None:
     if len(by_destination) > _MAX_DESTINATIONS:
         del by_destination[next(iter(by_destination))]

@@ -144,8 +144,7 @@ class RowSender:
             _log.debug("sending %d outbox rows without a transaction: %s", len(rows), error)
             return False
         self._source.unrecorded.sent += rows
-        for destination in {row.destination for row in rows}:
-            self._refusals.forget(destination)
+        self._refusals.forget(rows)
         pooled.trim()
         return True
 
@@ -169,7 +168,7 @@ class RowSender:
         if error is not None and not is_unheard(to_destination(row.destination), error):
             return False
         self._source.unrecorded.sent.append(row)
-        self._refusals.forget(row.destination)
+        self._refusals.forget([row])
         return True
 
     def _record_unsendable(self, row: Row, error: SendError) -> bool:

@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from jmsish.contrib import decode_row, delayed_rows
-from jmsish.contrib.relay import housekeeping
+from jmsish.contrib.relay import group_sender, housekeeping, loop, sender
 from tests.support.app import TIMEOUT, take, take_bodies, wait_for
 from tests.support.outbox.relay_scenarios import NUMBERS, intercept
 
@@ -101,6 +101,39 @@ class DelayScenarios:
         project.send("orders", "new")
         with project.relay(rabbitmq.url, batch_size=4):
             assert take_bodies(rabbitmq.url, "orders", 9).index("new") == 2
+
+    def make_due(self, project, rabbitmq, advance, destination, *bodies, **options):
+        project.send(destination, *bodies, delivery_delay=HOUR, **options)
+        with project.relay(rabbitmq.url):
+            wait_for(lambda: count_delayed(project) == len(bodies))
+        advance(HOUR)
+
+    @both_orders
+    @pytest.mark.parametrize("batch_size", [1, 500])
+    def test_due_and_ordinary_rows_take_turns(self, project, rabbitmq, advance, monkeypatch, order, batch_size):
+        group = {"JMSXGroupID": "g"}
+        self.make_due(project, rabbitmq, advance, "orders", *"abcd", properties=group)
+        project.send("orders", *"1234", properties=group)
+        for module in (sender, group_sender):
+            monkeypatch.setattr(module, "SLICE_SECONDS", -1)  # as if one confirmation took a whole time slice
+        with project.relay(rabbitmq.url, order=order, batch_size=batch_size):
+            assert "".join(take_bodies(rabbitmq.url, "orders", 8)) == "a1b2c3d4"
+
+    @pytest.mark.parametrize(("full", "free"), [("reminders", "orders"), ("orders", "reminders")])
+    def test_refused_row_does_not_stop_the_other_kind(self, project, rabbitmq, advance, full, free):
+        rabbitmq.declare_queue(full, max_messages=1)
+        self.make_due(project, rabbitmq, advance, "reminders", *"abc")
+        project.send("orders", *"abc")
+        with project.relay(rabbitmq.url, batch_size=2):
+            assert take_bodies(rabbitmq.url, free, 3) == list("abc")
+
+    def test_rows_that_are_refused_in_turn_are_set_aside(self, project, rabbitmq, advance, monkeypatch):
+        monkeypatch.setattr(loop, "_MAX_RETRY_DELAY", 0.05)
+        rabbitmq.declare_queue("orders", max_bytes=2000)
+        self.make_due(project, rabbitmq, advance, "orders", "x" * 5000)
+        project.send("orders", "x" * 5000)
+        with project.relay(rabbitmq.url, max_pause=0.1) as relay:
+            wait_for(lambda: relay.health.set_aside == 2)
 
     def test_rows_that_would_get_the_same_id_are_both_kept(self, project, rabbitmq, advance):
         project.send("reminders", "a", delivery_delay=HOUR)
