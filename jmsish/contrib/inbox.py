@@ -22,6 +22,7 @@ from jmsish.app.bookkeeping import is_replayed, read_original_id
 from jmsish.app.context import ListenerContext, ListenerFacts, Outcome
 from jmsish.app.handlers import create_reply
 from jmsish.app.log_fields import create_log_fields
+from jmsish.app.middleware import InboxMiddleware
 from jmsish.contrib.claim import Claim, PartlyCommitted, may_update
 from jmsish.contrib.rows import create_row
 from jmsish.contrib.sql import SQL, find_table_without_transactions
@@ -51,7 +52,7 @@ def inbox_key(destination: str, subscription: str | None, message_key: str, *sco
     return hashlib.sha256(json.dumps([destination, subscription, message_key, *scope]).encode()).hexdigest()
 
 
-class Inbox:
+class Inbox(InboxMiddleware):
     """Worker middleware that applies each message to the database once. Get it from the outbox's ``inbox``.
 
     The handler's database changes, its sends and a record of the message commit in one database transaction. A message
