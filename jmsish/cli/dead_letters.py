@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 import jmsish
 from jmsish.app import bookkeeping
 from jmsish.client.vendors.rabbitmq.delay import is_delay_queue
-from jmsish.message.fields import EXCHANGE, ORIGINAL_ROUTE, ROUTING_KEY
+from jmsish.message.fields import ABSOLUTE_EXPIRY_TIME, EXCHANGE, ORIGINAL_ROUTE, ROUTING_KEY
+from jmsish.message.headers import to_timestamp
 from jmsish.types import Array
 
 _ARTEMIS_MULTICAST = 0
@@ -90,6 +91,12 @@ def read_first_route(message: jmsish.Message) -> dict[str, str]:
             ):  # the oldest is last
                 return bookkeeping.record_route({EXCHANGE: exchange, ROUTING_KEY: key})
     return {}
+
+
+def has_expired(message: jmsish.Message, connection: jmsish.Connection) -> bool:
+    """Return whether the sender's expiry time has passed. A consumer may have cleared `jms_expiration`."""
+    expiry = None if message._source is None else to_timestamp(message._source.property(ABSOLUTE_EXPIRY_TIME))
+    return bool(expiry and expiry <= connection._core.wall_milliseconds())
 
 
 def _text(values: Mapping[Any, Any], name: str) -> str | None:

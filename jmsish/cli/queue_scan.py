@@ -102,6 +102,11 @@ class QueueScan:
         source = self._reader.read(payload)[0]
         return decode_message(source, self._queue, self._core.prefixes, self._core.wall_milliseconds())
 
+    def extend(self) -> None:
+        """Read one more message than the queue had at the start."""
+        info = self._link.info
+        self._link.info = info._replace(messages=info.messages + 1)
+
     def remove(self) -> None:
         """Acknowledge the message that was yielded last."""
         self._driver.call(self._link.remove, self._current)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Generator, Iterator
+from contextlib import closing, suppress
 from functools import partial
 from itertools import islice
 
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
-from jmsish.cli.dead_letters import read_dead_letter
+from jmsish.cli.dead_letters import has_expired, read_dead_letter
 from jmsish.cli.errors import UsageError
 from jmsish.cli.management import ManagementClient, open_management
 from jmsish.cli.output import print_error, write_json, write_line
@@ -30,6 +30,7 @@ examples:
 
 Without --json, each dead letter's ID, source and reason go to standard error, before its body.
 Browsing does not change delivery counts. By default, it shows the messages that are ready for delivery.
+It includes expired messages that the broker still holds, and says how many there are.
 --delayed and --acquired need the bundled broker and permission to use its management node.
 On the bundled broker a missing queue is an error; other brokers may create it automatically.
 
@@ -60,20 +61,29 @@ def run(arguments: argparse.Namespace) -> int:
     if not isinstance(queue, jmsish.Queue):
         raise UsageError(f"{arguments.queue!r} is a topic; only queues can be browsed")
     write = write_json if arguments.json else partial(write_with_reason, queue=queue)
-    with connect(arguments) as connection:
+    expired_count = 0
+    with connect(arguments, local_message_expiry=False) as connection:
         QueueLookup(connection).check(queue.name)
-        if arguments.state is None and needs_scan(connection):
-            for message in browse_by_scan(connection, queue, arguments.selector, arguments.count):
+        with closing(read_messages(connection, queue, arguments)) as messages:
+            for message in messages:
                 write(message)
-        elif arguments.state is None:
-            with connection.create_session().create_browser(queue, arguments.selector) as browser:
-                for message in islice(browser, arguments.count):
-                    write(message)
-        else:
-            with open_management(connection) as management:
-                for message in islice(browse_state(management, queue, arguments), arguments.count):
-                    write(message)
+                expired_count += has_expired(message, connection)
+    if expired_count:
+        print_error(f"{expired_count} of these message(s) have expired, and remain on {queue}")
     return 0
+
+
+def read_messages(
+    connection: jmsish.Connection, queue: jmsish.Queue, arguments: argparse.Namespace
+) -> Generator[jmsish.Message, None, None]:
+    if arguments.state is not None:
+        with open_management(connection) as management:
+            yield from islice(browse_state(management, queue, arguments), arguments.count)
+    elif needs_scan(connection):
+        yield from browse_by_scan(connection, queue, arguments.selector, arguments.count)
+    else:
+        with connection.create_session().create_browser(queue, arguments.selector) as browser:
+            yield from islice(browser, arguments.count)
 
 
 def write_with_reason(message: jmsish.Message, queue: jmsish.Queue) -> None:

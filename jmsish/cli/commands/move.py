@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 from collections import Counter
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import jmsish
@@ -21,19 +21,13 @@ from jmsish.cli.connection import (
 )
 from jmsish.cli.dead_letters import read_first_route
 from jmsish.cli.errors import CommandError, UsageError
+from jmsish.cli.move_source import UNFILTERED, MoveConsumer, MoveFilter
 from jmsish.cli.move_targets import MoveTargets
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
 from jmsish.cli.queue_lookup import QueueLookup
 from jmsish.cli.queue_scan import needs_scan, scan_queue
-from jmsish.client.vendors.rabbitmq.delay import RETURN_COUNTS
-from jmsish.client.vendors.rabbitmq.returns import RETURNS
-from jmsish.codec.message.forwarding import copy_for_forwarding
 
-DUPLICATE_ID = "_AMQ_DUPL_ID"
-EXTRA_ROUTING_KEYS = "x-cc"
-"""The annotation with which RabbitMQ routes a message to further queues. A move must not copy it to those again."""
-ACK_TYPE_RELEASED = 3
 DEFAULT_TIMEOUT = 30.0
 
 EPILOG = """\
@@ -57,9 +51,12 @@ On RabbitMQ, --selector and a move without TO read the queue as `jmsish browse` 
 On the bundled broker, a missing FROM is an error, unless it is a dead-letter queue, which its first message creates.
 The command says when it creates a target queue. Other brokers may create either queue without notice.
 
-The move ends when the queue is empty or a moved message comes back. If a message is malformed or the target refuses
-it, the move stops with status 1 and leaves it on the queue. Headers, properties and body are kept; the message ID,
-timestamp and delivery count are reset, and Artemis's duplicate detection ID is removed.
+Each message moves once, even if it fails again and comes back meanwhile. If a message is malformed or the target
+refuses it, the move stops with status 1 and leaves it on the queue. Headers, properties and body are kept; the message
+ID, timestamp and delivery count are reset, and the first sender's instructions to the broker are removed.
+
+A dead letter that has expired moves without its expiry time. Other expired messages stay, and the status is then 1,
+unless you add --option local_message_expiry=false.
 """
 
 
@@ -136,31 +133,15 @@ def send_options(message: jmsish.Message) -> dict[str, Any]:
     return {"delivery_mode": message.jms_delivery_mode, "priority": message.jms_priority, "time_to_live": time_to_live}
 
 
-def open_source(
-    session: jmsish.Session, source: jmsish.Queue, selector: str | None, prefetch: int | None = None
-) -> jmsish.MessageConsumer:
-    consumer = session.create_consumer(source._as_existing(), selector, prefetch=prefetch)
-    # By default, a consumer returns malformed messages to the broker as undeliverable, and RabbitMQ then deletes them.
-    consumer.include_unreadable = True
-    return consumer
-
-
-def copy_for_target(message: jmsish.Message, source: jmsish.Queue) -> jmsish.Message:
-    """Return a copy of the message to send to the target. Raise `CommandError` if the message is malformed.
-
-    Sending the copy leaves the original untouched, so that it can still be released if the send fails.
-    """
-    if not message.delivery_count:  # With `include_unreadable`, a malformed message has a delivery count of 0.
-        raise CommandError(
-            f"the next message on {source} is malformed: remove it with "
-            "`jmsish receive URL FROM -n 1 --include-unreadable --file FILE`"
-        )
-    outgoing = copy_for_forwarding(message, omit_annotations=(EXTRA_ROUTING_KEYS, RETURNS, *RETURN_COUNTS))
-    if DUPLICATE_ID in outgoing.properties:
-        # Artemis accepts but discards a message whose duplicate detection ID the target has already seen, as it has for
-        # a dead letter that returns to its original queue. So remove the ID.
-        del outgoing.properties[DUPLICATE_ID]
-    return outgoing
+@contextmanager
+def filtering(
+    arguments: argparse.Namespace, connection: jmsish.Connection, source: jmsish.Queue
+) -> Iterator[MoveFilter]:
+    """Provide the filter of one move, and report afterwards what it has left."""
+    requested = parse_target(url_with_options(arguments.url, arguments.option), connection_options(arguments))
+    move_filter = MoveFilter(connection, source, moves_expired=not requested.options.local_message_expiry)
+    yield move_filter
+    move_filter.report_expired()
 
 
 def is_unused_dead_letter_queue(connection: jmsish.Connection, source: jmsish.Queue) -> bool:
@@ -180,7 +161,7 @@ def move_between_brokers(
 ) -> None:
     url, options = url_with_options(arguments.to_url, arguments.to_option), credentials(arguments, "to_")
     timeout = send_timeout(arguments, url, options)
-    with jmsish.connect(url, send_timeout=timeout, **options) as outbound, connect(arguments) as inbound:
+    with jmsish.connect(url, send_timeout=timeout, **options) as outbound, connect(arguments, **UNFILTERED) as inbound:
         if not is_unused_dead_letter_queue(inbound, source):
             forward(inbound, outbound, source, target, arguments, timeout, moved)
 
@@ -204,22 +185,29 @@ def forward(
         forward_by_scan(inbound, source, lambda message: producer, arguments, timeout, moved)
         return
     session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
-    consumer = open_source(session, source, arguments.selector)
-    sent_ids: set[str] = set()
-    while moved.total() != arguments.count and (message := consumer.receive_no_wait()) is not None:
-        if message.jms_message_id in sent_ids:
-            release(consumer, message)
-            raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
-        try:
-            outgoing = copy_for_target(message, source)
-            send_confirmed(producer, outgoing, timeout, **send_options(message))
-        except (jmsish.JMSError, CommandError) as error:
-            release(consumer, message)
-            raise CommandError(f"cannot move to {target}: {error}; the rest remain on {source}") from error
-        moved[str(target)] += 1
-        message.acknowledge()
-        if outgoing.jms_message_id is not None:
-            sent_ids.add(outgoing.jms_message_id)
+    with (
+        filtering(arguments, inbound, source) as move_filter,
+        MoveConsumer(session, move_filter, arguments.selector) as consumer,
+    ):
+        while moved.total() != arguments.count and (message := consumer.receive()) is not None:
+            send_copy(producer, move_filter.copy(message), move_filter, timeout)
+            moved[str(target)] += 1
+            consumer.accept()
+            message.acknowledge()
+    if move_filter.is_circular:
+        raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
+
+
+def send_copy(
+    producer: jmsish.MessageProducer, outgoing: jmsish.Message, move_filter: MoveFilter, timeout: float
+) -> None:
+    """Send a copy, and wait until the target has accepted it."""
+    try:
+        send_confirmed(producer, outgoing, timeout, **send_options(outgoing))
+    except (jmsish.JMSError, CommandError) as error:
+        text = f"cannot move to {producer.destination}: {error}; the rest remain on {move_filter.queue}"
+        raise CommandError(text) from error
+    move_filter.record_sent(outgoing)
 
 
 def forward_by_scan(
@@ -231,47 +219,33 @@ def forward_by_scan(
     moved: Counter[str],
 ) -> None:
     """Move messages one at a time, as `forward` does, but select them in the client."""
-    expired = 0
-    with scan_queue(inbound, source, arguments.selector, arguments.count) as scan:
+    with (
+        filtering(arguments, inbound, source) as move_filter,
+        scan_queue(inbound, source, arguments.selector, arguments.count) as scan,
+    ):
         for message in scan:
-            if 0 < message.jms_expiration <= inbound._core.wall_milliseconds():
-                expired += 1  # the target would discard it
+            if move_filter.has_moved(message):  # its priority has put it ahead of one that was there at the start
+                scan.extend()
+            if not move_filter.admit(message):
                 continue
-            producer, outgoing = producer_for(message), copy_for_target(message, source)
+            producer = producer_for(message)
+            outgoing = move_filter.copy(message)
             if arguments.target is None:
                 outgoing.properties.update(read_first_route(message))
-            try:
-                send_confirmed(producer, outgoing, timeout, **send_options(message))
-            except (jmsish.JMSError, CommandError) as error:
-                target = producer.destination
-                raise CommandError(f"cannot move to {target}: {error}; the rest remain on {source}") from error
+            send_copy(producer, outgoing, move_filter, timeout)
             moved[str(producer.destination)] += 1
             scan.remove()
             if moved.total() == arguments.count:
                 break
-    if left := expired + (0 if arguments.selector else scan.malformed):
-        raise CommandError(f"{left} message(s) remain on {source}, because they have expired or are malformed")
-
-
-def release(consumer: jmsish.MessageConsumer, message: jmsish.Message) -> None:
-    """Close the consumer and requeue its message without using up one of the message's delivery attempts."""
-    with suppress(jmsish.JMSError):  # if the connection is lost, the broker requeues it anyway
-        message.set_int_property("JMS_AMQP_ACK_TYPE", ACK_TYPE_RELEASED)
-        core, driver = consumer._core, consumer._session._driver
-        if core.session.connection.queues is not None:
-            # A quorum queue redelivers in the order of return, so this message must precede the prefetched ones.
-            driver.call(core.begin_close)
-            driver.run(core.drain_once())
-            message.acknowledge()
-        consumer.close()
-        message.acknowledge()
+    if scan.malformed and not arguments.selector:
+        raise CommandError(f"{scan.malformed} message(s) remain on {source}, because they are malformed")
 
 
 def move_within_broker(
     arguments: argparse.Namespace, source: jmsish.Queue, target: jmsish.Destination | None, moved: Counter[str]
 ) -> None:
     timeout = send_timeout(arguments, url_with_options(arguments.url, arguments.option), connection_options(arguments))
-    with connect(arguments, send_timeout=timeout) as connection:
+    with connect(arguments, send_timeout=timeout, **UNFILTERED) as connection:
         if is_unused_dead_letter_queue(connection, source):
             return
         try:
@@ -289,56 +263,53 @@ def move_within_broker(
             # Attach to the target before the source, so that a missing or forbidden target is detected before any
             # message is fetched and uses up a delivery attempt.
             targets = MoveTargets(connection, session, source, target)
-            TransactedMove(session, source, targets, arguments).run(moved)
+            with filtering(arguments, connection, source) as move_filter:
+                TransactedMove(session, move_filter, targets, arguments).run(moved)
 
 
 class TransactedMove:
     """Moves messages within one broker, one transaction per batch."""
 
     def __init__(
-        self, session: jmsish.Session, source: jmsish.Queue, targets: MoveTargets, arguments: argparse.Namespace
+        self, session: jmsish.Session, move_filter: MoveFilter, targets: MoveTargets, arguments: argparse.Namespace
     ) -> None:
         self._session = session
-        self._source = source
+        self._filter = move_filter
         self._targets = targets
         self._limit: int | None = arguments.count
         self._batch_size = min(arguments.batch, self._limit or arguments.batch)
-        self._consumer = open_source(session, source, arguments.selector, self._batch_size)
-        self._sent_ids: set[str] = set()
-        """IDs of the messages sent. One that comes back, say as a dead letter, ends the move to avoid a loop."""
+        self._consumer = MoveConsumer(session, move_filter, arguments.selector, self._batch_size)
         self._error: CommandError | None = None
         """Why a message cannot be moved. `run` raises it after committing the messages ahead of that one."""
 
     def run(self, moved: Counter[str]) -> None:
         """Move the messages, counting those that were committed in ``moved``."""
         more = True
-        while more and moved.total() != self._limit:
-            size = self._batch_size if self._limit is None else min(self._batch_size, self._limit - moved.total())
-            batch, more = self._move_batch(size)
-            self._session.commit()
-            moved.update(batch)
+        with self._consumer:
+            while more and moved.total() != self._limit:
+                size = self._batch_size if self._limit is None else min(self._batch_size, self._limit - moved.total())
+                batch, more = self._move_batch(size)
+                self._session.commit()
+                moved.update(batch)
         if self._error is not None:
             raise self._error
 
     def _move_batch(self, size: int) -> tuple[Counter[str], bool]:
         """Receive and send up to ``size`` messages. Return the count per target, and whether to continue."""
         batch: Counter[str] = Counter()
-        for index in range(size):
-            message = self._consumer.receive_no_wait()
+        for _ in range(size):
+            message = self._consumer.receive()
             if message is None:
                 return batch, False
             try:
-                message = copy_for_target(message, self._source)
-                producer = None if message.jms_message_id in self._sent_ids else self._targets.producer_for(message)
+                outgoing = self._filter.copy(message)
+                producer = self._targets.producer_for(outgoing)
             except CommandError as error:
-                producer, self._error = None, error
-            if producer is None:
-                # This message must stay on the queue, but a commit would consume it. Roll back, and move only the
-                # messages that came before it.
-                self._session.rollback()
-                return self._move_batch(index)[0], False
-            producer.send(message, **send_options(message))
-            if message.jms_message_id is not None:
-                self._sent_ids.add(message.jms_message_id)
+                self._error = error
+                return batch, False
+            if not self._consumer.accept():  # the commit says why
+                break
+            producer.send(outgoing, **send_options(outgoing))
+            self._filter.record_sent(outgoing)
             batch[str(producer.destination)] += 1
         return batch, True

@@ -1,0 +1,129 @@
+"""Decides which messages `jmsish move` takes from a queue, and leaves the others on it."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import suppress
+
+import jmsish
+from jmsish.app.bookkeeping import ORIGINAL_MESSAGE_ID
+from jmsish.cli.dead_letters import has_expired
+from jmsish.cli.errors import CommandError
+from jmsish.client.held import HeldDeliveries
+from jmsish.client.vendors.expiry import is_dead_letter
+from jmsish.codec.message.forwarding import copy_for_forwarding, set_annotation
+from jmsish.engine.delivery import Delivery
+
+UNFILTERED = {"local_message_expiry": False, "max_redeliveries": None, "stream_threshold": None}
+"""The connection options with which a consumer delivers every message, whole."""
+
+_MOVE_ID = "x-opt-jmsish-move"
+"""Marks the copies of one move. IDs do not suffice: a worker's dead letter has a new one, and records the first."""
+
+
+class MoveFilter:
+    """Lets each message move once, and none that its target would discard as expired."""
+
+    def __init__(self, connection: jmsish.Connection, queue: jmsish.Queue, moves_expired: bool) -> None:
+        self.queue = queue
+        self._connection = connection
+        self._moves_expired = moves_expired
+        self._move_id = secrets.token_hex(6)
+        self._sent_ids: set[str] = set()
+        self._expired_count = 0
+        self.is_circular = False
+        """Whether a copy has come back without having failed."""
+
+    def admit(self, message: jmsish.Message) -> bool:
+        """Return whether to move a message, and otherwise note why it stays."""
+        if message._source is None:  # It is malformed, which `copy` reports.
+            return True
+        if self.has_moved(message):
+            if message.jms_message_id in self._sent_ids and not is_dead_letter(message._source, self.queue):
+                self.is_circular = True
+            return False
+        if self._moves_expired or not has_expired(message, self._connection):
+            return True
+        if is_dead_letter(message._source, self.queue):
+            return True
+        self._expired_count += 1
+        return False
+
+    def has_moved(self, message: jmsish.Message) -> bool:
+        """Return whether a message stems from a copy that this move has sent."""
+        if message.annotations.get(_MOVE_ID) == self._move_id:
+            return True
+        # The smallest form of a dead letter has no annotations, and a broker may drop them too.
+        original_id = str(message.properties.get(ORIGINAL_MESSAGE_ID))
+        return message.jms_message_id in self._sent_ids or original_id in self._sent_ids
+
+    def copy(self, message: jmsish.Message) -> jmsish.Message:
+        """Return the copy to send to the target. Raise `CommandError` if the message is malformed."""
+        if message._source is None:
+            raise CommandError(
+                f"the next message on {self.queue} is malformed: remove it with "
+                "`jmsish receive URL FROM -n 1 --include-unreadable --file FILE`"
+            )
+        outgoing = copy_for_forwarding(message)
+        set_annotation(outgoing, _MOVE_ID, self._move_id)
+        if has_expired(message, self._connection):
+            outgoing.jms_expiration = 0
+        return outgoing
+
+    def record_sent(self, outgoing: jmsish.Message) -> None:
+        if outgoing.jms_message_id is not None:
+            self._sent_ids.add(outgoing.jms_message_id)
+
+    def report_expired(self) -> None:
+        """Raise `CommandError` if expired messages were left."""
+        if self._expired_count:
+            raise CommandError(
+                f"{self._expired_count} message(s) remain on {self.queue}, because they have expired; "
+                "to move them without their expiry time, add --option local_message_expiry=false"
+            )
+
+
+class MoveConsumer:
+    """Receives messages without consuming them. At the end of its block, it releases those that were not accepted."""
+
+    def __init__(
+        self, session: jmsish.Session, move_filter: MoveFilter, selector: str | None, prefetch: int | None = None
+    ) -> None:
+        self._filter = move_filter
+        self._driver = session._driver
+        self._consumer = session.create_consumer(move_filter.queue._as_existing(), selector, prefetch=prefetch)
+        # By default, a consumer returns malformed messages as undeliverable, and RabbitMQ then deletes them.
+        self._consumer.include_unreadable = True
+        self._held = HeldDeliveries(self._consumer._core, on_loss=lambda: None)
+        self._unaccepted: list[Delivery] = []
+
+    def __enter__(self) -> MoveConsumer:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(jmsish.JMSError):  # if the connection is lost, the broker requeues them anyway
+            self._driver.call(self._give_back)
+            self._consumer.close()
+
+    def _give_back(self) -> None:
+        self._held.mark_unread(self._unaccepted)
+        self._consumer._core.held = None  # Otherwise RabbitMQ is told to count the release as a worker's.
+
+    def receive(self) -> jmsish.Message | None:
+        """Return the next message to move, or None at the end of the queue."""
+        while (message := self._consumer.receive_no_wait()) is not None:
+            delivery = self._held.received.popleft()
+            self._unaccepted.append(delivery)
+            if self._filter.admit(message):
+                return message
+            # The whole queue may stay, so keep none of its content.
+            delivery.payload = b""
+            delivery.context = None
+        return None
+
+    def accept(self) -> bool:
+        """Add the latest message to the next commit or acknowledgement. Return False if that can no longer succeed."""
+        is_accepted: bool = self._driver.call(self._held.accept, self._unaccepted[-1:])
+        if is_accepted:
+            self._unaccepted.pop()
+        return is_accepted
