@@ -10,6 +10,8 @@ from jmsish.client.operations import Procedure
 
 T = TypeVar("T")
 
+_CALLBACK_GRACE_SECONDS = 0.25
+
 
 class Deadline:
     """The time by which a call must end. It ignores a virtual clock, which does not make the broker any faster."""
@@ -32,6 +34,10 @@ class Deadline:
     def remaining(self, at_least: float = 0.0) -> float | None:
         """Return the seconds that are left, or None if there is no limit."""
         return None if self._at is None else max(self._at - monotonic(), at_least)
+
+    def remaining_for_callbacks(self) -> float | None:
+        """Return how long a close waits for callbacks. If it has timed out, those of its failed sends get a moment."""
+        return self.remaining(at_least=_CALLBACK_GRACE_SECONDS if self._timeout else 0.0)
 
     def early(self) -> Deadline:
         """Return the deadline for a wait that the call must outlast, such as that for a listener before a close.

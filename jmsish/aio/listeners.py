@@ -95,9 +95,9 @@ class ListenerTask:
         driver, core = self._session._driver, self._session._core
         await driver.refresh()
         if core.controller is not None and core.controller.accepted is None:
-            await driver.run(core.wait_for_transaction())
+            await driver.run(core.wait_for_transaction(), is_internal=True)
         if core.has_idle_siblings:
-            await driver.run(core.release_for_listeners())
+            await driver.run(core.release_for_listeners(), is_internal=True)
         ready = driver.call(self._take)
         if ready is None:
             return 0
@@ -136,7 +136,7 @@ class ListenerTask:
         core = self._session._core
         if core.controller is not None and core.controller.has_work:
             log.warning(NO_AUTOMATIC_ROLLBACK, consumer.destination)
-        return await self._session._driver.run(core.listener_failed())
+        return await self._session._driver.run(core.listener_failed(), is_internal=True)
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
         """Select the next message and its listener atomically, so that a close or listener change cannot intervene."""

@@ -14,6 +14,8 @@ Read `operations` first, then follow the ownership::
             ClientBrowser          a consumer that gets copies
             TransactionController  declares and discharges
 
+`link_state` has the states of producers and consumers, and the table of their transitions.
+
 Methods named `on_...` handle an engine event or a connection loss, and never wait. `jmsish.profiles` lists the
 differences between brokers, and `vendors` holds the workarounds that need code.
 

@@ -52,7 +52,7 @@ class ClientBrowser(ClientConsumer):
         A link failure is raised, so that a partial listing is not mistaken for the whole queue.
         """
         self.session.check()
-        while not self.closed:
+        while not self.closing:
             self.check()
             delivery = self._deliver_next()
             if delivery is not None:
@@ -60,15 +60,11 @@ class ClientBrowser(ClientConsumer):
                     return delivery
                 continue
             try:
-                yield from self.session.connection.wait_online(waiter=self.reconnect_waiter)
+                if not (yield from self._fetch()):
+                    break
             except IllegalStateError:
                 if not self.closing:
                     raise
-                break
-            self.replenish()
-            yield from self.drain_once()
-            if not (self.buffer or self.link_replaced or self.failure is not None):
-                break
         return None
 
     def _record(self, delivery: Delivery) -> bool:
@@ -85,5 +81,4 @@ class ClientBrowser(ClientConsumer):
     def close_nowait(self) -> None:
         """Close without waiting for the broker. A browser has nothing to release."""
         if not self.closed:
-            self.session.remove_consumer(self)
             self.abandon()

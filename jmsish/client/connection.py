@@ -48,6 +48,7 @@ from jmsish.client.vendors.rabbitmq import can_declare
 from jmsish.client.vendors.rabbitmq_declare import Declarer, explain_release
 from jmsish.client.vendors.rabbitmq_monitor import SubscriptionMonitor
 from jmsish.client.vendors.rabbitmq_queues import QueueManager
+from jmsish.client.waiting_calls import WaitingCalls
 from jmsish.codec.conditions import EngineStateError, PeerLimitError
 from jmsish.codec.performatives import Open
 from jmsish.codec.states import Accepted, AmqpError, TransactionalState
@@ -137,7 +138,6 @@ class ClientConnection:
         self.offline = False
         """Whether the connection is being established or restored by `reconnect`."""
         self.online: Future[None] = StepFuture()
-        self.online_waiters = 0
         self.close_requested: Future[None] = StepFuture()
         """Completes when the application closes the connection, which ends the delay between reconnect attempts."""
         self.connect_request: ConnectRequest | None = None
@@ -147,6 +147,10 @@ class ClientConnection:
         self.calls: CallbackQueue = []
         self.exception_listener: Callable[[JMSError], Any] | None = None
         self.event_listener: Callable[[ConnectionEvent], Any] | None = None
+        self.loss_listeners: set[Callable[[JMSError], Any]] = set()
+        """The library's own callbacks for an interruption or a failure. They run even if a call raises the error."""
+        self.waiting_calls = WaitingCalls(self._notify)
+        self.track = self.waiting_calls.track
         self.telemetry: Telemetry | None = None
         self.trace = DeliveryTrace.if_enabled(self.calls)
 
@@ -174,6 +178,10 @@ class ClientConnection:
     def unconfirmed_sends(self) -> int:
         """The number of sent messages that have no outcome yet."""
         return sum(session.unconfirmed_sends for session in self.sessions)
+
+    @property
+    def is_sending(self) -> bool:
+        return any(producer.awaits_outcome() for session in self.sessions for producer in session.producers)
 
     @property
     def is_direct(self) -> bool:
@@ -420,19 +428,26 @@ class ClientConnection:
             self.calls.append((self.event_listener, (event,)))
 
     def report(self, error: JMSError, warning: str | None = None) -> None:
-        """Pass an error to the exception listener, or log it if there is none. `warning` is logged in either case.
-
-        Use this only if no blocked application call will raise the error (JMS 3.1, 6.1.7). A pending `close` or
-        asynchronous send does not count as such a call.
-        """
+        """Pass an error to the exception listener, or log it if there is none. `warning` is logged in either case."""
         if warning is not None:
             _log.warning("%s", warning)
-        if self.closed:
-            return
+        if not self.closed and (warning is None or self.exception_listener is not None):
+            self._notify(error)
+
+    def report_unless_raised(self, error: JMSError) -> None:
+        """Report the error that has just ended a link, a session or the connection, unless a waiting call raises it."""
+        if not self.closed:
+            self.waiting_calls.report_unless_raised(error)
+
+    def _notify(self, error: JMSError) -> None:
         if self.exception_listener is not None:
             self.calls.append((self.exception_listener, (error,)))
-        elif warning is None:
+        else:
             _log.warning("%r (the connection has no exception listener)", error)
+
+    def _notify_loss(self, cause: JMSError) -> None:
+        # Listeners remove themselves without the driver's lock, so this iterates over a copy.
+        self.calls += [(listener, (cause,)) for listener in self.loss_listeners.copy()]
 
     def check_delivery_time(self, message: Message, destination: Destination) -> None:
         """Warn, once per connection, if a message has arrived before its delivery time."""
@@ -445,16 +460,10 @@ class ClientConnection:
             _log.warning(text, destination, seconds, remedy)
 
     @property
-    def _has_waiting_call(self) -> bool:
-        is_monitoring = self._monitor is not None and self._monitor.is_checking  # No call waits for its requests.
-        return (
-            not self.authenticated.done()
-            or (self.open_requested and not self.opened.done())
-            or self.online_waiters > 0
-            or self.connection_session.has_waiting_call
-            or (self.queues is not None and self.queues.client.is_busy and not is_monitoring)
-            or any(session.has_waiting_call for session in self.sessions)
-        )
+    def has_untracked_call(self) -> bool:
+        """Whether a call waits without a procedure, unseen by `waiting_calls`: the first connect or a blocking send."""
+        is_connecting = not (self.authenticated.done() if self.failover is None else self.failover.has_connected)
+        return is_connecting or any(session.has_blocked_send for session in self.sessions)
 
     # Failure and reconnection
 
@@ -478,7 +487,7 @@ class ClientConnection:
         if self._failure_handled:
             return
         error = self.failure = self.failure or error
-        self._failure_raised_by_call = self._failure_raised_by_call or self._has_waiting_call
+        self._failure_raised_by_call = self._failure_raised_by_call or self.has_untracked_call
         for session in list(self.sessions):
             session.fail(error)
         self.sessions.clear()
@@ -490,8 +499,9 @@ class ClientConnection:
         complete(self._close_confirmed)
         self.offline = False
         self._failure_handled = True
+        self._notify_loss(error)
         if not self._failure_raised_by_call:
-            self.report(error)
+            self.report_unless_raised(error)
 
     def _fail_sends_in_unhandled_events(self, error: JMSError) -> None:
         """Fail the sends whose dispositions were left unhandled when an exception stopped `process`.
@@ -525,8 +535,6 @@ class ClientConnection:
             if was_online and session.controller is not None:
                 session.controller.mark_orphaned()
             unconfirmed += session.on_interrupted(cause, interruption, losses)
-            if session.closed:
-                self.sessions.discard(session)
         self.connection_session.on_interrupted(interruption)
         self._end_declarations(interruption)
         self.subscriptions.clear()
@@ -535,6 +543,7 @@ class ClientConnection:
         if unconfirmed:
             _log.warning("%d non-persistent message(s) in flight to %s may have been lost", unconfirmed, self.peer)
         if was_online:
+            self._notify_loss(cause)
             self.emit(ConnectionInterrupted(self.peer, cause, unconfirmed))
         for event in losses:
             self.emit(event)
@@ -586,11 +595,7 @@ class ClientConnection:
         """
         while self.offline:
             future = self.online if waiter is None else waiter.future()
-            self.online_waiters += 1
-            try:
-                yield future, self.request_deadline() if deadline is None else deadline
-            finally:
-                self.online_waiters -= 1
+            yield future, self.request_deadline() if deadline is None else deadline
             self.check()
 
     # Temporary destinations
@@ -683,6 +688,7 @@ class ClientConnection:
                 yield attached, self.request_deadline()
                 yield from controller.wait_declared()
             yield from self.wait_online()
+            session.check()
         except BaseException as error:
             self.sessions.discard(session)
             session.closed = True
@@ -691,6 +697,7 @@ class ClientConnection:
                 # Some brokers refuse the control link by ending the session.
                 raise no_coordinator_error(error, self.behind_router) from None
             raise
+        session.is_established = True
         return session
 
     def authorise(self, address: str | None) -> Procedure[None]:

@@ -24,11 +24,6 @@ class ConnectionSession:
         self._on_failed = on_failed
         self._engine_session: EngineSession | None = None
 
-    @property
-    def has_waiting_call(self) -> bool:
-        """Whether a call is waiting for a link to attach or detach."""
-        return any(not control.attached.done() or not control.link.attached for control in self.links)
-
     def begin(self) -> EngineSession:
         """Return the AMQP session. Links can be attached without waiting for the broker's begin frame."""
         if self._engine_session is None:

@@ -22,9 +22,10 @@ from typing import TYPE_CHECKING
 from jmsish.client import links
 from jmsish.client.drain import LinkDrain
 from jmsish.client.errors import copy_error, error_from_peer, typed_error
+from jmsish.client.link_state import ATTACHING, CLOSING, LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
-from jmsish.client.reattach import ReattachPolicy, redirect_hint
+from jmsish.client.reattach import redirect_hint
 from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
@@ -67,8 +68,10 @@ _MODES_WITHOUT_ACKNOWLEDGE = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, Ack
 _DEFAULT_PRIORITY = 4
 
 
-class ClientConsumer:
+class ClientConsumer(LinkOwner):
     """A consumer in a session."""
+
+    destination: Destination
 
     def __init__(
         self,
@@ -81,8 +84,8 @@ class ClientConsumer:
         priority: int = 0,
         subscription: Subscription | None = None,
     ) -> None:
+        super().__init__(session)
         connection = session.connection
-        self.session = session
         self.browsing = False
         """Whether this is a `ClientBrowser`."""
         self.selector = selector
@@ -98,13 +101,8 @@ class ClientConsumer:
 
         self._queue_address: str | None = None
         """The address of the queue that the `declare` option has bound to the topic."""
-        self.link: Link | None = None
         self._prepared_link: Link | None = None
         """The link for which `redelivery` was chosen. A newer one gets no credit until its attach has been handled."""
-        self.attached: Future[None] = StepFuture()
-        self.detached: Future[None] = StepFuture()
-        self.restoring = False
-        """The link existed before a reconnect and is being attached again."""
         self.link_replaced = False
         """Whether a reconnect or reattach has replaced the link since the last drain started.
 
@@ -119,7 +117,6 @@ class ClientConsumer:
         self._is_replacing_link = False
         """The consumer has detached its link in order to attach another, and awaits the peer's response."""
         self.reconnect_waiter = ReconnectWaiter("consumer")
-        self._reattach_policy = ReattachPolicy(connection)
 
         self.buffer: deque[Delivery] = deque()
         self.held: deque[Delivery] | None = None
@@ -157,8 +154,8 @@ class ClientConsumer:
         self.failure_streak: tuple[int, int] | None = None
         """The hash of the message that the listener last failed on, and the number of consecutive failures."""
 
-        self.closing = self.closed = False
-        self.failure: JMSError | None = None
+        self.closing = False
+        """Whether delivery has stopped for a close, which may still be waiting for a listener."""
 
     def __repr__(self) -> str:
         state = "closed" if self.closed else "failed" if self.failure else "open"
@@ -175,20 +172,11 @@ class ClientConsumer:
 
     @property
     def label(self) -> str:
-        """The consumer's name in error messages."""
         return f"consumer of {self.destination}"
 
     @property
     def address(self) -> str:
-        """The AMQP address of the destination."""
         return wire_name(self.destination, self.session.connection.prefixes)
-
-    @property
-    def has_waiting_call(self) -> bool:
-        """Whether an application call other than `close` is waiting for the attach, a message or a drain."""
-        if self.closing:
-            return False
-        return not self.attached.done() or self.waiter is not None or self.drain.future is not None
 
     @property
     def _is_durable(self) -> bool:
@@ -198,6 +186,11 @@ class ClientConsumer:
     def keeps_unread(self) -> bool:
         """Whether a requeue must leave the buffer as it is."""
         return self.link_replaced or (self.redelivery.keeps_buffer and not self.closing)
+
+    @property
+    def may_hold_unread(self) -> bool:
+        """Whether it has unread messages, or credit with which the broker may be sending one."""
+        return bool(self.buffer or (self.link is not None and self.link.credit))
 
     @property
     def can_release_by_detaching(self) -> bool:
@@ -237,6 +230,9 @@ class ClientConsumer:
         if is_new and self.subscription is not None:
             self.session.connection.subscriptions.check(self)
         self._queue_address = yield from declarer.prepare_source(self.destination, self.subscription, is_new)
+
+    def declare_again(self, declarer: Declarer) -> Procedure[None]:
+        return self.declare_source(declarer, is_new=False)
 
     def attach_link(self) -> None:
         """Write the attach frame. Raise `IllegalStateError` if the subscription conflicts with an open one."""
@@ -296,7 +292,7 @@ class ClientConsumer:
 
     def on_attached(self) -> None:
         link, connection = self.link, self.session.connection
-        if link is None or connection.router.is_refusal(link):
+        if link is None or self.state is CLOSING or connection.router.is_refusal(link):
             return
         was_probing, self._is_probing = self._is_probing, False
         try:
@@ -308,14 +304,14 @@ class ClientConsumer:
             if (problem := links.find_unmet_request(link, connection.profile, self.browsing)) is not None:
                 raise UnsupportedFeatureError(problem, scope="link")
         except JMSError as error:
-            if self.attached.done():
+            if self.state is ATTACHING:
+                fail(self.attached, error)
+                self.abandon()
+            else:
                 link.detach(closed=not self._is_durable)
                 self._fail_and_report(error)
-            else:
-                self.abandon()
-                fail(self.attached, error)
             return
-        complete(self.attached)
+        self._on_link_accepted()
         self._prepare_link(link)
         self.replenish()
 
@@ -351,7 +347,6 @@ class ClientConsumer:
         if link is not None and link.attached and link.remote_source is not None and not self.closing:
             yield from self.close()  # The broker has attached the link, so messages may be in flight.
         else:
-            self.session.remove_consumer(self)
             self.abandon()
 
     # Credit
@@ -447,7 +442,8 @@ class ClientConsumer:
 
     def on_delivery(self, delivery: Delivery) -> None:
         if delivery.link is not self.link:
-            return  # The link has ended, so the broker keeps the message.
+            delivery.link.session.forget(delivery)  # The link has ended, so the broker keeps the message.
+            return
         if self.closed and self.drain.future is None:
             self.session.deliveries.send_outcome(delivery, RELEASED)
             return
@@ -568,7 +564,6 @@ class ClientConsumer:
         self.session.deliveries.send_outcome(delivery, RELEASED)
         delivery.link.detach(closed=True)
         self.fail(error)
-        self.session.remove_consumer(self)
         if self.listening:
             self.session.connection.report(error)
         return False
@@ -634,10 +629,9 @@ class ClientConsumer:
             if connection.started:
                 if self.buffer and (delivery := self._deliver_next(read)) is not None:
                     return delivery
-                if self._unapplied_selector is not None and self.failure is not None:
-                    raise copy_error(self.failure)
                 if session.shared_sources:
                     yield from self._release_idle_siblings()
+                self._check_failure()
                 if self.buffer or self.closing:
                     continue
                 if not wait:
@@ -650,8 +644,11 @@ class ClientConsumer:
                 if connection.offline or self._is_suspended:
                     return None
                 wait, has_timed_out = False, True  # Poll once more, because a message may be in flight.
-            if self.failure is not None:
-                raise copy_error(self.failure)
+            self._check_failure()
+
+    def _check_failure(self) -> None:
+        if self.failure is not None:
+            raise copy_error(self.failure)
 
     def _wait_ready(self, deadline: float | None, wait: bool) -> Procedure[bool]:
         """Wait until the session can receive. Return False if `deadline` passes or the consumer closes.
@@ -703,10 +700,11 @@ class ClientConsumer:
 
     def _release_idle_siblings(self) -> Procedure[None]:
         """Requeue the messages that idle siblings have prefetched, so that this consumer can get them."""
-        siblings = (other for other in self.session.siblings(self) if other.buffer)
-        idle = [other for other in siblings if not (other.listening or other.redelivery.keeps_buffer)]
-        if idle:
-            yield from self.session.requeue(idle, self.session.connection.request_deadline())
+        idle = [other for other in self.session.siblings(self) if other.may_hold_unread and not other.listening]
+        for other in idle:
+            yield from other.release_by_reattaching()
+        if requeued := [other for other in idle if not other.redelivery.keeps_buffer]:
+            yield from self.session.requeue(requeued, self.session.connection.request_deadline())
 
     def _poll_briefly(self, read: ReadBody | None) -> Procedure[Delivery | None]:
         """Poll, but return None if the broker is slow to respond."""
@@ -721,42 +719,53 @@ class ClientConsumer:
         Draining the link makes the broker send what it has. The drain is repeated if every message that arrived had to
         be discarded, for example because it had expired.
         """
-        connection = self.session.connection
-        may_lose_credit = self._is_durable and vendor_of(connection.profile).loses_subscription_credit
-        is_repeat = False
+        session = self.session
         try:
-            while True:
-                may_be_stale = (self.drain.may_end_early or may_lose_credit) and not is_repeat
-                self._grant_for_poll()
-                yield from self.drain_once(deadline)
-                if self.link_replaced and not self.closing:
-                    yield from connection.wait_online(deadline, self.reconnect_waiter)
-                    self.link_replaced = False
-                    continue
-                if self.closing or not connection.started:
-                    return None
-                is_repeat = not self.buffer
-                if not self.buffer:
-                    if not may_be_stale:
-                        self.drain.expects_late_response = False
-                        return None
-                    if connection.profile.answers_drains_late:
-                        # The next drain could be answered as early. Credit without the drain flag cannot be.
-                        self._grant_once()
-                        yield self.session.round_trip(), deadline or connection.request_deadline()
-                    continue
+            while (yield from self._fetch(deadline)):
+                if not session.is_ready:  # The transaction may have ended during the drain.
+                    yield from session.wait_for_transaction(deadline, self.reconnect_waiter)
+                if self.closing or not session.connection.started:
+                    break
                 self.replenish()  # Granting credit first lets the outcomes of expired messages share one frame.
-                delivery = self._deliver_next(read)
-                if delivery is not None:
+                if (delivery := self._deliver_next(read)) is not None:
                     return delivery
-                self.check()
+            return None
         finally:
             self.replenish()
+
+    def _fetch(self, deadline: float | None = None) -> Procedure[bool]:
+        """Fill the empty buffer. Return False if the broker has no message, or the consumer is closing."""
+        session = self.session
+        connection = session.connection
+
+        def drain() -> Procedure[bool]:
+            if self.link is link:
+                self._grant_for_poll()
+                yield from self.drain_once(deadline)
+            return bool(self.buffer) or self.link is not link or self.closing
+
+        def catch_up() -> Procedure[None]:
+            self._grant_once()
+            yield session.round_trip(), deadline or connection.request_deadline()
+
+        while not (self.buffer or self.closing):
+            self._check_failure()
+            link = self.link
+            if connection.offline:
+                yield from connection.wait_online(deadline, self.reconnect_waiter)
+            elif link is not None and not self.attached.done():  # Its drain would end at once, and prove nothing.
+                yield self.attached, deadline or connection.request_deadline()
+            else:
+                may_lose_credit = self._is_durable and vendor_of(connection.profile).loses_subscription_credit
+                if not (yield from self.drain.fetch(drain, catch_up, may_lose_credit)):
+                    return False
+        return not self.closing
 
     def _grant_for_poll(self) -> None:
         """Grant the credit that a poll drains, in the drain's own frame if the broker would otherwise use it twice."""
         link, session = self.link, self.session
         needs_one_frame = vendor_of(session.connection.profile).uses_drained_credit_twice
+        needs_one_frame = needs_one_frame and not self.browsing
         if not needs_one_frame or self.prefetch or self.destination.is_topic or link is None or link.credit:
             self._grant_once()
             return
@@ -874,6 +883,7 @@ class ClientConsumer:
     def _drop_unread(self) -> None:
         """Empty the buffer after the link has ended. The broker requeues the messages itself."""
         for delivery in self.take_unread():
+            delivery.link.session.forget(delivery)
             if delivery.stream is not None:
                 delivery.stream.drop()
 
@@ -891,20 +901,18 @@ class ClientConsumer:
             self.link = None
             self._attach_replacement()
             return
-        if self.link is not None and self.link.attached:
-            self.link.detach(closed=True)
+        if link is None:
+            return
+        if link.attached:
+            link.detach(closed=True)
             if self.in_transaction and session.controller is not None:
                 session.controller.on_link_detached(self.label, error)
-        self._drop_link()
-        if not self.closing and self.failure is None:
-            if session.is_active and self._reattach_policy.should_reattach(error, self.attached.done()):
-                self._reattach()
-                return
-            self._fail_and_report(self._detach_error(error))
-        self.drain.update(None)
-        self._drop_unread()
-        session.detaching.discard(self)
-        complete(self.detached)
+        if self.closing:
+            self.on_link_ended(None)
+        elif session.is_active and self._reattach_policy.should_reattach(error, self.attached.done()):
+            self._reattach()
+        else:
+            self.on_link_ended(self._detach_error(error))
 
     def _detach_error(self, error: AmqpError | None) -> JMSError:
         was_refused = not self.attached.done()
@@ -924,7 +932,7 @@ class ClientConsumer:
 
     def _reattach(self) -> None:
         connection, prefetched = self.session.connection, len(self.buffer)
-        self._drop_unread()
+        self._drop_link()
         self.link_replaced = True
         # Resume the call that waits for the drain, but do not call `drain.end`: the new link must get no credit until a
         # requeue in progress has finished.
@@ -962,8 +970,7 @@ class ClientConsumer:
         link = self.link
         if not self.can_release_by_detaching or self.closing or link is None or not self.attached.done():
             return
-        if link.attached and (self.buffer or link.credit):
-            self.take_unread()
+        if link.attached and self.may_hold_unread:
             self.attached = StepFuture()
             self._replace_link(link, closed=not self._is_durable)
             yield self.attached, self.session.connection.request_deadline()
@@ -985,50 +992,39 @@ class ClientConsumer:
             self._fail_and_report(error)
 
     def on_interrupted(self, interruption: Interrupted) -> None:
-        """Drop the link and its deliveries before a reconnect."""
         self._is_replacing_link = self._is_suspended = False
-        self._drop_unread()
-        self._report_link_lost()
-        self.link = self._prepared_link = self._queue_address = None
-        self._reattach_policy.forget_redirects()
+        super().on_interrupted(interruption)
+        self._prepared_link = self._queue_address = None
         self.link_replaced = True
         self._sibling_window = 1
         self.unsettled = self.delivered_count = 0
         self.redelivery.on_interrupted()
         self.in_transaction = False
-        if self.restoring:
-            fail(self.attached, interruption)
         self.drain.end()
         self.wake_receiver()
+        if self.session.closed:
+            self.abandon()
 
     def _drop_link(self) -> None:
         body = self.session.streamed_body
         if body is not None and body.delivery.link.context is self and not body.delivery.complete:
             body.fail(self.failure or IllegalStateError("the consumer ended while its message was being read"))
-        self._report_link_lost()
+        if self.on_link_lost is not None and self.link is not None and not self.closed:
+            self.on_link_lost()
         self.link = None
+        self._drop_unread()
         self.session.deliveries.on_link_ended(self)
         self.session.connection.subscriptions.unregister(self)
 
-    def _report_link_lost(self) -> None:
-        if self.on_link_lost is not None and self.link is not None and not self.closed:
-            self.on_link_lost()
-
-    def _fail_and_report(self, error: JMSError) -> None:
-        should_report = not (self.has_waiting_call or self.closing)
-        self.fail(error)
-        self.session.remove_consumer(self)
-        if should_report:
-            self.session.connection.report(error)
-
-    def fail(self, error: JMSError) -> None:
-        self.failure = error
-        self._drop_link()
-        self._drop_unread()
+    def _end_waits(self) -> None:
+        error = self.failure
+        if error is None:
+            self.begin_close()
+            self.drain.end()
+            return
         self.drain.fail(error)
         waiter, self.waiter = self.waiter, None
-        for future in (self.attached, waiter, self.detached):
-            fail(future, error)
+        fail(waiter, error)
         self.reconnect_waiter.fail(error)
         self.session.wake_dispatcher()
 
@@ -1048,19 +1044,20 @@ class ClientConsumer:
         self.begin_close()
         if self.closed:
             return
-        self.closed = True
+        self._start_closing()
         try:
-            if self.link is not None and self.failure is None:
+            if self.link is not None:
                 yield from self.session.requeue([self], self.session.connection.close_deadline())
         finally:
             self.session.remove_consumer(self)
             self.detach_if_unused()
-        if self.link is not None and not self.link.attached and self.failure is None:
-            yield from self.session.wait_detached(self)
+        yield from self._wait_detached()
 
     def abandon(self) -> None:
         """Detach at once, without a drain. The broker requeues whatever is unsettled."""
-        self.closing = self.closed = self.reconnect_waiter.closed = True
+        self.begin_close()
+        self._start_closing()
+        self.session.remove_consumer(self)
         self.detach()
 
     def detach_if_unused(self) -> None:
@@ -1078,8 +1075,7 @@ class ClientConsumer:
                 text = f"{self.subscription} was reopened before its messages were committed: commit first"
                 self._prevent_partial_commit(JMSError(text, scope="transaction"))
             if self.subscription is not None:
-                self.session.detaching.add(self)
-                subscriptions.track_detach(self.subscription, self.detached)
+                subscriptions.track_detach(self.subscription, self.ended)
         subscriptions.unregister(self)
 
     def _prevent_partial_commit(self, reason: JMSError) -> None:

@@ -273,14 +273,13 @@ class DeliveryTracker:
 
         A closed consumer is detached once it has no unsettled messages.
         """
-        if delivery.link.session is not self.session.engine_session:
-            return  # It arrived before a reconnect, so the broker has already requeued it.
+        if delivery.link.session is not self.session.engine_session or self.session.is_interrupted:
+            return  # Its connection was lost, so the broker requeues it, and the consumer no longer counts it.
         self.send_outcome(delivery, outcome)
         consumer: ClientConsumer = delivery.link.context
         consumer.unsettled -= 1
-        if consumer.closed and not consumer.unsettled and not consumer.in_transaction:
+        if consumer.closed:
             consumer.detach_if_unused()
-            self.session.lingering.discard(consumer)
 
     def acknowledge(self, delivery: Delivery | None, ack_type: int | None = None) -> None:
         """Implement `Message.acknowledge`. `ack_type` is the message's JMS_AMQP_ACK_TYPE property."""
@@ -366,9 +365,8 @@ class DeliveryTracker:
         del self.deferred[delivery]
         consumer: ClientConsumer = delivery.link.context
         consumer.unsettled -= 1
-        if consumer.closed and not consumer.unsettled and not consumer.in_transaction:
+        if consumer.closed:
             consumer.detach_if_unused()
-            self.session.lingering.discard(consumer)
         if not self.deferred:
             complete(self._deferred_sent)
 

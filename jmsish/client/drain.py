@@ -1,11 +1,13 @@
 """Draining a consumer's link.
 
 A drain asks the broker to send what it has and discard the remaining credit (Part 2, 2.6.7). Its completion is the only
-proof that no message is still in flight.
+proof that no message is still in flight. One empty drain does not always prove that the broker has no message, and
+`LinkDrain.fetch` alone decides when that is so.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from concurrent.futures import Future
 
 from jmsish.client.interfaces import ConnectionContext
@@ -33,10 +35,10 @@ class LinkDrain:
         # drain is requested again once it is complete.
         self._stalled: Delivery | None = None
         self._last_requested: Link | None = None
-        self.expects_late_response = False
+        self._expects_late_response = False
         """Artemis responds even to a drain whose credit messages have used up, and so may end a later drain instead.
 
-        That drain's own response is then late in turn. The consumer clears this after two empty drains in a row.
+        That drain's own response is then late in turn. `fetch` clears this after two empty drains in a row.
         """
 
     @property
@@ -48,12 +50,34 @@ class LinkDrain:
         return self._last_requested is not None and self._last_requested.remote_credit is None
 
     @property
-    def may_end_early(self) -> bool:
+    def _may_end_early(self) -> bool:
         """Whether the response to an earlier request could end the next drain, before its messages arrive."""
         link = self._last_requested
-        return self.expects_late_response or (
+        return self._expects_late_response or (
             self.may_be_unread and link is not None and link.drain and link.credit > 0
         )
+
+    def fetch(
+        self, drain: Callable[[], Procedure[bool]], catch_up: Callable[[], Procedure[None]], may_lose_credit: bool
+    ) -> Procedure[bool]:
+        """Drain until something happens, or return False once it is certain that the broker has no message.
+
+        Args:
+            drain: Grants credit and drains it once. It returns whether a message arrived, or the link has ended.
+            catch_up: Grants credit, and waits until the broker has read all earlier frames.
+            may_lose_credit: Whether the broker can use up a credit without sending anything.
+        """
+        is_doubtful = self._may_end_early or may_lose_credit
+        if (yield from drain()):
+            return True
+        if is_doubtful:
+            if self._connection.profile.answers_drains_late:
+                # The next drain could be answered as early. Credit without the drain flag cannot be.
+                yield from catch_up()
+            if (yield from drain()):
+                return True
+        self._expects_late_response = False
+        return False
 
     def start(self, link: Link | None, *, grants_credit: bool = False) -> Future[None]:
         """Request a drain. It completes immediately if nothing can be in flight.
@@ -127,7 +151,7 @@ class LinkDrain:
                 return
             if self._discarded_size(link) is not None:
                 return
-        self.expects_late_response |= self.may_be_unread and self._connection.profile.answers_drains_late
+        self._expects_late_response |= self.may_be_unread and self._connection.profile.answers_drains_late
         complete(self.future)
 
     def _discarded_size(self, link: Link) -> int | None:

@@ -108,6 +108,11 @@ def message_too_large(size: int, limit: int) -> SendRejectedError:
     )
 
 
+def is_caused_by(raised: BaseException | None, error: JMSError) -> bool:
+    """Return whether `raised`, or one of its causes, is `error` or a copy of it."""
+    return any(cause.args == error.args for cause in _causes(raised))
+
+
 def is_unroutable(error: BaseException) -> bool:
     """Return whether a send, or the transaction that contained it, failed because nothing is bound to its address."""
     return any(_refusal(cause) == "released" for cause in _causes(error))

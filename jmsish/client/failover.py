@@ -58,11 +58,16 @@ class FailoverPolicy:
         self.current: ConnectionTarget = self.targets[0]
         """The broker that was tried last."""
         self.has_connected = False
+        self.connects = 0
+        """How often the driver has started to connect to any broker."""
+        self.retries_on_demand = False
+        """Whether a waiting call causes extra attempts; see `add_attempt`."""
         self._shuffle = shuffle
         self._remaining: deque[ConnectionTarget] = deque()
         self._causes: dict[str, JMSError] = {}
         self._refused: dict[str, JMSError] = {}
-        self._next_attempt_at = 0.0
+        self.next_attempt_at = 0.0
+        self._regular_attempt_at = 0.0
         self._redirects = 0
         self._connected_at: float | None = None
         self._fatal_error: JMSError | None = None
@@ -75,22 +80,28 @@ class FailoverPolicy:
         self._transition("lost")
         self.attempts = self._redirects = 0
         self._causes, self._refused = {}, {}
-        self._next_attempt_at = now
+        self.next_attempt_at = self._regular_attempt_at = now
         if cause is not None:
             is_flapping = self._connected_at is not None and now - self._connected_at < MIN_UPTIME_SECONDS
             delay = self.options.initial_reconnect_delay
-            self._next_attempt_at += max(delay, self.options.reconnect_delay) if is_flapping else delay
+            self.next_attempt_at += max(delay, self.options.reconnect_delay) if is_flapping else delay
             if self._max_attempts != 0:
                 _log.warning("the connection to %s was interrupted, reconnecting: %s", self.current.url, cause)
         self._start_pass()
         if self._max_attempts == 0:
             self._give_up(cause)
         elif cause is not None and self._follow_redirect(cause):
-            self._next_attempt_at = now
+            self.next_attempt_at = now
+
+    def add_attempt(self, now: float) -> None:
+        """Make an extra attempt now. It neither changes the schedule, nor counts towards the limit."""
+        self._regular_attempt_at = self.next_attempt_at
+        self.next_attempt_at = now
 
     def on_connecting(self) -> None:
         """Record that the driver is connecting to the broker from `next_attempt`."""
         self._transition("connecting")
+        self.connects += 1
         self.current = self._remaining.popleft()
 
     def on_failed(self, now: float, error: JMSError) -> None:
@@ -109,7 +120,7 @@ class FailoverPolicy:
         if isinstance(error, InvalidClientIDError) and not self.has_connected:
             self._give_up(error)
         elif self._follow_redirect(error):
-            self._next_attempt_at = now
+            self.next_attempt_at = now
         elif not self._remaining:
             self._finish_pass(now)
 
@@ -139,7 +150,7 @@ class FailoverPolicy:
 
     def next_attempt(self) -> tuple[ConnectionTarget, float] | None:
         """Return the next broker and the time to connect to it, or None after giving up."""
-        return None if self.state == GAVE_UP else (self._remaining[0], self._next_attempt_at)
+        return None if self.state == GAVE_UP else (self._remaining[0], self.next_attempt_at)
 
     def final_error(self) -> JMSError:
         """Return the error that explains why the policy gave up."""
@@ -177,11 +188,16 @@ class FailoverPolicy:
         self._remaining = deque(targets)
 
     def _finish_pass(self, now: float) -> None:
-        self.attempts += 1
+        is_extra = now < self._regular_attempt_at
+        if not is_extra:
+            self.attempts += 1
         self._start_pass()
         limit = self._max_attempts
         if not self._remaining or (limit is not None and self.attempts >= limit):
             self._give_up(None)
+            return
+        if is_extra:
+            self.next_attempt_at = self._regular_attempt_at
             return
         options = self.options
         if options.warn_after_reconnect_attempts and self.attempts % options.warn_after_reconnect_attempts == 0:
@@ -192,7 +208,7 @@ class FailoverPolicy:
             # Cap the exponent, because the power would eventually overflow a float.
             exponent = min(self.attempts - 1, 64)
             delay *= min(options.reconnect_back_off_multiplier**exponent, 1e9)
-        self._next_attempt_at = now + min(delay, options.max_reconnect_delay)
+        self.next_attempt_at = now + min(delay, options.max_reconnect_delay)
 
     def _give_up(self, error: JMSError | None) -> None:
         self._fatal_error = error

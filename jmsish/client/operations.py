@@ -76,10 +76,14 @@ class StepFuture(Future[T]):
     def add_done_callback(self, fn: Callable[[Future[T]], object]) -> None:
         if self._done:
             fn(self)
-        elif self._callbacks is None:
+        elif not self._callbacks:
             self._callbacks = [fn]
         elif self._callbacks[-1] != fn:  # A thread that waits again after each timeout must not make the list grow.
             self._callbacks.append(fn)
+
+    def remove_done_callback(self, fn: Callable[[Future[T]], object]) -> None:
+        if self._callbacks is not None:
+            self._callbacks.remove(fn)
 
     def result(self, timeout: float | None = None) -> T:
         assert self._done, "future is not done yet"

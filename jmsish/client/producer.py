@@ -5,20 +5,20 @@ from __future__ import annotations
 import logging
 from collections import deque
 from concurrent.futures import Future
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from jmsish.client import links
 from jmsish.client.errors import copy_error, error_from_peer, message_too_large, unknown_outcome
+from jmsish.client.link_state import NEW, OPEN, LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, StepFuture, close_quietly, complete, fail
-from jmsish.client.reattach import ReattachPolicy, redirect_hint
-from jmsish.client.send_tracker import Completion, SendContext
+from jmsish.client.reattach import redirect_hint
+from jmsish.client.send_tracker import Completion, SendContext, is_abandoned, queued_messages
 from jmsish.client.vendors import qpid_dispatch, vendor_of
 from jmsish.client.vendors.rabbitmq_declare import Declarer, missing_queue_hint
 from jmsish.codec.message.data_body import with_data_body
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source
-from jmsish.destination import Destination, wire_name
+from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
 from jmsish.engine.link import Link
 from jmsish.errors import (
@@ -42,16 +42,13 @@ MAX_CACHED_LINKS = 16
 _log = logging.getLogger("jmsish.client")
 
 
-class ClientProducer:
+class ClientProducer(LinkOwner):
     """A producer in a session. It is anonymous if it has no destination."""
 
     def __init__(self, session: ClientSession, destination: Destination | None) -> None:
+        super().__init__(session)
         connection = session.connection
-        self.session = session
         self.destination = destination and connection.temporary.current(destination)
-        self.link: Link | None = None
-        self.attached: Future[None] = StepFuture()
-        self.detached: Future[None] = StepFuture()
         self.send_waiter: Future[None] | None = None
         """Resumes a send that is waiting for credit or for the session window."""
         self.completions: deque[Completion] = deque()
@@ -76,26 +73,14 @@ class ClientProducer:
         """The delegate that uses the peer's anonymous relay; see `producer_for`."""
         self._is_relay = False
 
-        self.restoring = False
-        """The link existed before a reconnect and is being attached again."""
         self.resend_queue: deque[tuple[bytes, SendContext]] = deque()
         """The sends that a connection loss interrupted, kept to be sent again on the new link."""
         self._resend_link: Link | None = None
         """The new link after a reconnect. It becomes `link` once `resend_queue` is empty, to keep sends in order."""
-        self._reattach_policy = ReattachPolicy(connection)
-
-        self.closed = False
-        self.failure: JMSError | None = None
 
     @property
     def label(self) -> str:
-        """The producer's name in error messages."""
         return f"producer of {self.destination or 'any destination'}"
-
-    @property
-    def address(self) -> str | None:
-        """The AMQP address of the destination."""
-        return None if self.destination is None else wire_name(self.destination, self.session.connection.prefixes)
 
     @property
     def max_message_size(self) -> int:
@@ -103,18 +88,17 @@ class ClientProducer:
         return 0 if self.link is None else self.link.remote_max_message_size
 
     @property
-    def is_waiting_for_link(self) -> bool:
-        """Whether a call is waiting for the link to attach or to get credit."""
-        if self.link is not None and not self.attached.done():
-            return True
-        return self.send_waiter is not None and not self.send_waiter.done()
+    def has_blocked_send(self) -> bool:
+        contexts = [delivery.context for delivery in (*self._unwritten_sends(), *self._unsettled_sends())]
+        contexts += [context for _, context in self.resend_queue]
+        return any(isinstance(context, Future) and not is_abandoned(context) for context in contexts)
 
     def check(self) -> None:
         """Raise if the producer or its session is closed or has failed."""
         if self.closed:
             raise IllegalStateError("the producer is closed") from self.failure
         if self.failure is not None:
-            raise copy_error(self.failure)
+            raise copy_error(self.session.failure or self.failure)
         session = self.session
         if session.closed or session.failure is not None:
             session.check()
@@ -276,6 +260,7 @@ class ClientProducer:
         delegate = self._delegates.pop(destination, None)
         if delegate is None or delegate.failure is not None:
             delegate = ClientProducer(self.session, destination)
+            delegate.is_cached = True
             yield from delegate.attach()
         self._delegates[destination] = delegate
         while len(self._delegates) > MAX_CACHED_LINKS:
@@ -293,8 +278,18 @@ class ClientProducer:
             if declarer is None or destination is None or not declarer.forget(destination):
                 raise
             # The queue has been deleted since the connection last looked.
-            self.closed, self.failure, self.attached, self.detached = False, None, StepFuture(), StepFuture()
+            self._reset()
             yield from self._attach()
+
+    def _reset(self) -> None:
+        self.state = NEW
+        self.closed = False
+        self.failure = None
+        self.attached = StepFuture()
+        self.ended = StepFuture()
+
+    def declare_again(self, declarer: Declarer) -> Procedure[None]:
+        return self.declare_target(declarer)
 
     def declare_target(self, declarer: Declarer) -> Procedure[None]:
         if self.destination is not None:
@@ -312,17 +307,14 @@ class ClientProducer:
             session.check_transaction_scope(self.destination, consuming=False)
         session.producers.append(self)
         try:
-            self.attach_link()
+            self.request_link()
             if self.has_own_link:
                 yield self.attached, connection.request_deadline()
                 # If the connection was lost meanwhile, wait for the reconnect, so that the first send goes into a new
                 # transaction and not the lost one.
                 yield from session.wait_online()
         except BaseException:
-            self.closed = True
-            session.producers.remove(self)
-            if self.link is not None and self.link.attached:
-                self.link.detach(closed=True)
+            self._detach()
             raise
 
     def attach_link(self) -> None:
@@ -332,7 +324,7 @@ class ClientProducer:
         self.has_own_link = self.destination is not None or self._is_relay
         self.has_own_link |= has_full_relay and connection.declarer is None
         if not self.has_own_link:
-            complete(self.attached)
+            self._on_link_accepted()
             return
         self._converts_bodies = vendor_of(connection.profile).needs_data_body
         address = self._reattach_policy.redirect_address or self.address
@@ -354,9 +346,8 @@ class ClientProducer:
 
     def on_attached(self) -> None:
         link = self.link or self._resend_link
-        assert link is not None
-        if not self.session.connection.router.is_refusal(link):
-            complete(self.attached)
+        if link is not None and not self.session.connection.router.is_refusal(link):
+            self._on_link_accepted()
 
     def on_credit(self) -> None:
         if self._resend_link is not None:
@@ -366,32 +357,33 @@ class ClientProducer:
 
     def on_detached(self, error: AmqpError | None) -> None:
         session = self.session
-        self.link = self.link or self._resend_link
-        is_unexpected = not self.closed
-        if self.link is not None and self.link.attached:
-            is_unexpected = True  # The broker detached first, perhaps while a close was waiting for outcomes.
-            if session.controller is not None and (self.link.delivery_count or self.link.unsent):
+        link = self.link or self._resend_link
+        if link is None:
+            return
+        if link.attached:  # The broker detached first, perhaps while a close was waiting for outcomes.
+            if session.controller is not None and (link.delivery_count or link.unsent):
                 session.controller.on_link_detached(self.label, error)
-            self.link.detach(closed=True)
-        if is_unexpected:
-            can_reattach = self.failure is None and not self.closed and session.is_active
-            if can_reattach and self._reattach_policy.should_reattach(error, self.attached.done()):
-                self._reattach()
-                return
-            failure = self.failure or self._detach_error(error)
-            has_waiting_call = self.is_waiting_for_link or any(
-                isinstance(delivery.context, Future) for delivery in self._unsettled_sends()
-            )
-            self._fail_sends(failure)
-            self.fail(failure)
-            if not has_waiting_call:
-                session.connection.report(failure)
-        self.link = self._resend_link = None
-        complete(self.detached)
+            link.detach(closed=True)
+        can_reattach = not self.closed and session.is_active
+        if can_reattach and self._reattach_policy.should_reattach(error, self.attached.done()):
+            self._reattach()
+        else:
+            failure = self._detach_error(error)
+            self._report_sends_in_flight(failure)
+            self.on_link_ended(failure)
+
+    def _report_sends_in_flight(self, error: JMSError) -> None:
+        """Tell the exception listener, or the transaction, of each send that has no caller or callback."""
+        for delivery in self._unsettled_sends():
+            if delivery.context is None:
+                self.session.sends.resolve(delivery, unknown_outcome(error))
+                delivery.link.session.forget(delivery)
 
     def _reattach(self) -> None:
-        self._fail_sends(ConnectionLostError(f"{self.label}: the broker detached the link", scope="link"))
-        self.link = self._resend_link = None
+        error = ConnectionLostError(f"{self.label}: the broker detached the link", scope="link")
+        self._report_sends_in_flight(error)
+        self.fail_sends(error)
+        self._drop_link()
         self.wake_sender()
         if self.attached.done():
             self.attached = StepFuture()
@@ -407,28 +399,47 @@ class ClientProducer:
         return JMSError(f"{self.label}: the broker detached the link", scope="link")
 
     def _unsettled_sends(self) -> list[Delivery]:
-        return [delivery for delivery in self.session.engine_session.outgoing.values() if delivery.link is self.link]
+        link = self.link or self._resend_link
+        return [] if link is None else [each for each in link.session.outgoing.values() if each.link is link]
 
-    def _fail_sends(self, error: JMSError) -> None:
-        if self.link is not None:
-            self.session.sends.fail_unwritten(self.link.unsent, error)
-        for delivery in self._unsettled_sends():
-            self.session.sends.resolve(delivery, unknown_outcome(error))
+    def _unwritten_sends(self) -> list[Delivery]:
+        link = self.link or self._resend_link
+        return [] if link is None else [*link.unsent, *queued_messages(link)]
+
+    def _drop_link(self) -> None:
+        self.fail_sends(self.failure or ConnectionLostError(f"{self.label}: the link has ended", scope="link"))
+        self.link = self._resend_link = None
         self.session.sends.wake_finished_waiters()
+
+    def fail_sends(self, error: JMSError) -> None:
+        """Fail the sends of a link that has ended. No outcome will come, so the engine must not keep them."""
+        link = self.link or self._resend_link
+        if link is None or self.session.is_interrupted:  # The session has failed them, or kept them to resend.
+            return
+        link.stop_writing()
+        unsettled = self._unsettled_sends()
+        self._log_unreported([delivery.context for delivery in (*link.unsent, *unsettled)], "may have been lost", error)
+        self.session.sends.fail_sends(link.unsent, unsettled, error)
+        link.unsent.clear()
+        for delivery in unsettled:
+            link.session.forget(delivery)
+
+    def _log_unreported(self, contexts: list[SendContext], fate: str, error: JMSError) -> None:
+        """Count the failed sends that have no caller, callback or commit to report them."""
+        if self.session.controller is None and (count := contexts.count(None)):
+            _log.warning("%d non-persistent message(s) %s by the %s: %s", count, fate, self.label, error)
 
     # Reconnecting
 
     def on_interrupted(self, interruption: Interrupted) -> None:
-        """Drop the link before a reconnect."""
-        self.link = self._resend_link = None
-        self._reattach_policy.forget_redirects()
-        if self.restoring:
-            fail(self.attached, interruption)
+        super().on_interrupted(interruption)
         self.wake_sender()
+        if (self.closed or self.session.closed) and not self.resend_queue:
+            self.end()
 
     def can_resend(self, delivery: Delivery) -> bool:
-        """Return False if the send was streamed or transacted, or if the producer is closed."""
-        return bool(delivery.payload) and not self.closed and self.session.controller is None
+        """Return False if the send was streamed or transacted, or if a close has given up on it."""
+        return bool(delivery.payload) and self.state is OPEN and self.session.controller is None
 
     def resend_first(self, delivery: Delivery) -> None:
         """Put a send that a connection loss interrupted at the front of `resend_queue`."""
@@ -447,62 +458,79 @@ class ClientProducer:
                 link.send(payload, context=context)
         if not self.resend_queue:
             self.link, self._resend_link = link, None
+            self.session.sends.wake_finished_waiters()
 
-    def fail_resends(self, error: JMSError) -> None:
-        """Fail the sends in `resend_queue`, and log the number of those that have no caller or callback to notify."""
-        queue, self.resend_queue = self.resend_queue, deque()
-        if unreported := sum(context is None for _, context in queue):
-            _log.warning("%d non-persistent message(s) were not resent by the %s: %s", unreported, self.label, error)
-        for _, context in queue:
+    def _fail_resends(self, error: JMSError) -> None:
+        """Fail the sends in `resend_queue`."""
+        contexts = [context for _, context in self.resend_queue]
+        self.resend_queue.clear()
+        self._log_unreported(contexts, "were not resent", error)
+        for context in contexts:
             self.session.sends.notify(context, unknown_outcome(error))
+        self.session.sends.wake_finished_waiters()
 
     # Closing
 
-    def fail(self, error: JMSError) -> None:
-        self.failure = error
-        self.fail_resends(error)
-        for future in (self.attached, self.send_waiter, self.detached):
-            fail(future, error)
+    def _end_waits(self) -> None:
+        self._fail_resends(self.failure or _closed_before_resend())
+        fail(self.send_waiter, self.failure or self._closed_error())
+
+    def awaits_outcome(self) -> bool:
+        """Return whether a send still needs the broker's outcome, perhaps after a reconnect and a resend."""
+        if not all(is_abandoned(context) for _, context in self.resend_queue):
+            return True
+        link = self.link or self._resend_link
+        return link is not None and self.session.sends.awaits_outcome(link)
+
+    def _is_sending(self) -> bool:
+        # A pre-settled send gets no outcome, but must be written.
+        return self.awaits_outcome() or any(delivery.settled for delivery in self._unwritten_sends())
 
     def close(self) -> Procedure[None]:
         """Wait for the outcomes of pending sends, then detach the link."""
         return close_quietly(self._close(), lambda: self.session.failure is not None)
 
     def _close(self) -> Procedure[None]:
-        session, connection = self.session, self.session.connection
+        session = self.session
         if self.closed:
             return
         if session.closed:  # The session waits for the outcomes and ends the link.
             self.closed = True
             yield from session.wait_ended()
             return
-        if self.resend_queue and self.failure is None:
-            with suppress(OperationTimeoutError):
-                yield from connection.wait_online(connection.close_deadline())
-        self.closed = True
-        self.fail_resends(ConnectionLostError("the producer was closed before its link was restored", scope="link"))
-        for delegate in filter(None, (*self._delegates.values(), self._relay)):
-            yield from delegate.close()
-        if self in session.producers:
-            session.producers.remove(self)
-        link = self.link
-        if link is not None and link.attached and self.failure is None:
-            fail(self.send_waiter, IllegalStateError("the producer was closed while the send waited for credit"))
-            try:
-                yield from session.sends.wait_for_outcomes(link)
-                yield from session.sends.wait_until_written(link)
-            finally:
-                if link.attached and session.failure is None:
-                    self._detach(link)
-            if self.link is not None:
-                yield from session.wait_detached(self)
+        producers = [*filter(None, (*self._delegates.values(), self._relay)), self]
+        for producer in producers:
+            producer.closed = True
+            fail(producer.send_waiter, IllegalStateError("the producer was closed while the send waited for credit"))
+            if producer.link is not None:
+                producer.link.reports_written = True
+        try:
+            yield from session.sends.wait_while(lambda: any(producer._is_sending() for producer in producers))
+        finally:
+            for producer in producers:
+                producer._detach()
+        for producer in producers:
+            yield from producer._wait_detached()
 
-    def _detach(self, link: Link) -> None:
+    def _detach(self) -> None:
         """Detach the link, and fail the sends that a close gave up waiting for."""
-        link.detach(closed=True)
-        if link.unsent:
-            error = JMSError(f"{self.label} was closed with {len(link.unsent)} unsent message(s)", scope="link")
-            self.session.sends.fail_unwritten(link.unsent, error)
+        link = self.link = self.link or self._resend_link
+        self._resend_link = None
+        if link is not None:
+            link.detach(closed=True)
+            text = f"{self.label} was closed with {len(link.unsent)} unsent message(s)"
+            if not link.unsent:
+                text = f"{self.label} was closed before the broker had confirmed the message"
+            error = JMSError(text, scope="link")
             controller = self.session.controller
-            if controller is not None and any(delivery.state is controller.posting for delivery in link.unsent):
-                controller.set_rollback_only(error)
+            if controller is not None:
+                is_incomplete = any(delivery.state is controller.posting for delivery in link.unsent)
+                if is_incomplete or not controller.unconfirmed.isdisjoint(self._unsettled_sends()):
+                    controller.set_rollback_only(error)
+            self.fail_sends(error)
+        self._fail_resends(_closed_before_resend())
+        self._start_closing()
+
+
+def _closed_before_resend() -> JMSError:
+    return ConnectionLostError("the producer was closed before it could resend the message", scope="link")

@@ -7,7 +7,8 @@ all of that state in one step:
     unacknowledged message    forgotten; acknowledging it has no effect
     transaction with work     lost; the next commit raises, but a rollback does not
     commit in flight          in doubt
-    rollback, drain, close    complete
+    rollback, drain           complete
+    close                     completes, unless it waits for a resend
     blocked receive           keeps waiting
     send not yet written      resent on the new link
     send in flight            raises with `outcome_unknown`, or is resent if `resend_in_flight` is set
@@ -25,15 +26,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NoReturn
 
 from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import as_connection_lost, copy_error, wrap_error
 from jmsish.client.failover import FailoverPolicy
-from jmsish.client.operations import Interrupted, Procedure, StepFuture, fail
-from jmsish.client.session import ClientSession, LinkOwner
+from jmsish.client.link_state import ATTACHING, CLOSED, INTERRUPTED, LinkOwner
+from jmsish.client.operations import Interrupted, Procedure, StepFuture
+from jmsish.client.session import ClientSession
 from jmsish.client.transaction import is_temporary_refusal
 from jmsish.errors import (
     ConnectionLostError,
@@ -50,6 +52,12 @@ from jmsish.options import ConnectionTarget
 
 if TYPE_CHECKING:
     from jmsish.client.connection import ClientConnection
+
+LOCK_PATIENCE_SECONDS = 10.0
+"""How long a restore tries again to attach a link whose resource is locked, perhaps by our own old connection."""
+
+POLL_SECONDS = 0.25
+"""The pause between those tries, and between reconnect attempts while a template's call is waiting."""
 
 
 class ConnectRequest(StepFuture[None]):
@@ -71,6 +79,7 @@ class ConnectionRecovery:
     def __init__(self, connection: ClientConnection, failover: FailoverPolicy) -> None:
         self._connection = connection
         self._failover = failover
+        self._locks_expire_at = 0.0
 
     def run(self) -> Procedure[None]:
         """Try to connect until an attempt succeeds, the attempts run out or the connection is closed."""
@@ -82,7 +91,7 @@ class ConnectionRecovery:
                 connection.fail(as_connection_lost(reason) if failover.has_connected else reason)
                 return
             target, start_at = attempt
-            yield from _pause(connection, start_at)
+            yield from self._wait_for_turn(start_at)
             if self._is_cancelled():
                 return
             failover.on_connecting()
@@ -97,6 +106,16 @@ class ConnectionRecovery:
             connection.go_online()
             if is_reconnect:
                 connection.emit(ConnectionRestored(connection.peer, failover.attempts + 1))
+
+    def _wait_for_turn(self, start_at: float) -> Procedure[None]:
+        connection = self._connection
+        if self._failover.retries_on_demand and self._failover.attempts:
+            while connection.now + POLL_SECONDS < start_at:
+                yield from _pause(connection, connection.now + POLL_SECONDS)
+                if connection.waiting_calls or connection.has_untracked_call or self._is_cancelled():
+                    self._failover.add_attempt(connection.now)
+                    return
+        yield from _pause(connection, start_at)
 
     def _is_cancelled(self) -> bool:
         return self._connection.closed or self._connection.failure is not None
@@ -114,6 +133,8 @@ class ConnectionRecovery:
             connection.interrupt(error)
         connection.engine.close()
         self._failover.on_failed(connection.now, error)
+        for session in connection.sessions:
+            session.sends.wake_finished_waiters()  # A session's close waits for one attempt only.
 
     def _attempt(self, target: ConnectionTarget) -> Procedure[None]:
         """Connect, authenticate and open within `connect_timeout`, then restore the application's objects."""
@@ -151,100 +172,134 @@ class ConnectionRecovery:
         yield from connection.temporary.restore()
         self._check_connected()
         if connection.cbs is not None:
-            addresses = [owner.address for session in connection.sessions for owner in session.link_owners]
+            addresses = [owner.address for session in connection.sessions for owner in session.links]
             yield from connection.cbs.restore(addresses)
             self._check_connected()
         refusals = yield from self._declare_queues()
-        sessions = [session for session in connection.sessions if not session.closed]
-        pending = [(session, *request) for session in sessions for request in self._send_requests(session, refusals)]
-        for session, owner, future in pending:
-            try:
-                yield future, connection.request_deadline()
-                self._check_connected()
-            except (Interrupted, OperationTimeoutError):
-                raise
-            except JMSError as error:
-                if not (session.closing or _is_closing(owner)):
-                    self._on_refused(session, owner, error)
+        # A closed session that still has links is waiting for their resends.
+        sessions = [session for session in connection.sessions if session.links or not session.closed]
+        responses = [response for session in sessions for response in self._send_requests(session, refusals)]
+        request_timeout = connection.options.request_timeout or float("inf")
+        self._locks_expire_at = connection.now + min(LOCK_PATIENCE_SECONDS, request_timeout / 2)
+        for response in responses:
+            yield from response
         for session in sessions:
-            if session.restoring and session.controller is not None and not session.closing:
-                yield from session.controller.wait_declared()
+            if session.is_established and session.controller is not None and session.is_active:
+                with suppress(IllegalStateError):  # The application has closed the session meanwhile.
+                    yield from session.controller.wait_restored()
                 self._check_connected()
-        for session, owner, _ in pending:
-            session.restoring = False
-            if owner is not None:
-                owner.restoring = False
 
     def _declare_queues(self) -> Procedure[dict[LinkOwner, JMSError]]:
         """Provide the queues and bindings of the `declare` option, and return the errors that no retry would cure."""
         declarer, refusals = self._connection.declarer, dict[LinkOwner, JMSError]()
         if declarer is None:
             return refusals
-        for owner in [owner for session in self._connection.sessions for owner in session.link_owners]:
+        for owner in [owner for session in self._connection.sessions for owner in session.links]:
             try:
-                if isinstance(owner, ClientConsumer):
-                    yield from owner.declare_source(declarer, is_new=False)
-                else:
-                    yield from owner.declare_target(declarer)
+                if owner.state is not CLOSED:
+                    yield from owner.declare_again(declarer)
             except (IllegalStateError, InvalidDestinationError, JMSSecurityError, UnsupportedFeatureError) as error:
                 refusals[owner] = error
             self._check_connected()
         return refusals
 
-    def _send_requests(
-        self, session: ClientSession, refusals: dict[LinkOwner, JMSError]
-    ) -> Iterator[tuple[LinkOwner | None, Future[None]]]:
-        """Begin a session and attach its links. Yield each response to wait for, with its producer or consumer.
+    def _send_requests(self, session: ClientSession, refusals: dict[LinkOwner, JMSError]) -> Iterator[Procedure[None]]:
+        """Begin a session and attach its links. Yield the procedures that handle the responses.
 
-        An object that was still being created is not yielded, because the call that creates it handles the response.
+        There is none for an object that is still being created, because the call that creates it does that.
         """
         session.bind(self._connection.engine.begin())
-        was_begun = session.begun.done()
-        if was_begun:
-            session.begun, session.restoring = StepFuture(), True
-            yield None, session.begun
-        if session.controller is not None:
-            attached = session.controller.attach()
-            if was_begun:
-                yield None, attached
-        for owner in session.link_owners:
-            if owner.attached.done() or owner.restoring:
-                owner.attached, owner.restoring = StepFuture(), True
-            try:
-                if owner in refusals:
-                    raise refusals[owner]
-                owner.attach_link()
-            except JMSError as error:
-                fail(owner.attached, error)
-            if owner.restoring:
-                yield owner, owner.attached
+        attached = None if session.controller is None else session.controller.attach()
+        if session.is_established:
+            session.begun = StepFuture()
+            yield self._await_session(session, session.begun)
+            if attached is not None:
+                yield self._await_session(session, attached)
+        for owner in list(session.links):
+            is_new = owner.state is ATTACHING
+            if owner in refusals:
+                owner.on_link_ended(refusals[owner])
+            else:
+                owner.request_link()
+            if not is_new:
+                yield self._await_link(owner, refusals.get(owner))
 
-    def _on_refused(self, session: ClientSession, owner: LinkOwner | None, error: JMSError) -> None:
-        """Handle the broker's refusal to restore a producer or consumer, or the session itself if `owner` is None.
+    def _await_refusal(self, response: Future[None]) -> Procedure[JMSError | None]:
+        """Return the error with which the broker refuses a request, or None if it agrees."""
+        refusal = None
+        try:
+            yield response, self._connection.request_deadline()
+        except (Interrupted, OperationTimeoutError):
+            raise
+        except JMSError as error:
+            refusal = error
+        self._check_connected()
+        return refusal
 
-        If our old connection may still hold the resource, raise so that the reconnect is retried. Otherwise fail only
-        the link if it uses a temporary destination or `close_links_that_fail_on_reconnect` is set, and else fail the
-        connection.
-        """
+    def _await_session(self, session: ClientSession, response: Future[None]) -> Procedure[None]:
+        error = yield from self._await_refusal(response)
+        if error is None or session.closing:
+            return
+        # A router may have yet to reach its broker.
+        if _is_locked(error) or (self._connection.behind_router and is_temporary_refusal(error, behind_router=True)):
+            raise self._restore_error("a session", error)
+        self._give_up(self._restore_error("a session", error))
+
+    def _await_link(self, owner: LinkOwner, declare_error: JMSError | None) -> Procedure[None]:
+        """Wait until a link is restored. If it is refused, fail it, and unless it is dispensable, the connection."""
         connection = self._connection
-        label = "a session" if owner is None else f"the {owner.label}"
-        text = f"{connection.peer} did not restore {label} after the connection was lost: {error}"
-        if error.condition == "amqp:resource-locked" or isinstance(error, InvalidClientIDError):
-            # The broker may not have noticed yet that our old connection is gone, so try again.
-            raise wrap_error(ConnectionLostError, text, error, "connection")
-        if owner is None and connection.behind_router and is_temporary_refusal(error, behind_router=True):
-            raise wrap_error(ConnectionLostError, text, error, "connection")  # The router has yet to reach its broker.
-        if owner is None or not (connection.options.close_links_that_fail_on_reconnect or _is_temporary(owner)):
-            failure = wrap_error(ConnectionLostError, text, error, error.scope)
-            connection.fail(failure)
-            raise copy_error(failure)
-        if owner.failure is None:
-            owner.fail(error)
-        if isinstance(owner, ClientConsumer):
-            session.remove_consumer(owner)
-        elif owner in session.producers:
-            session.producers.remove(owner)
-        connection.report(error, warning=text)
+        if declare_error is not None and _is_locked(declare_error):
+            raise self._restore_error(f"the {owner.label}", declare_error)
+        error = declare_error or (yield from self._attach_until_unlocked(owner))
+        if error is None or owner.state is not INTERRUPTED:  # Otherwise it has ended for another reason.
+            return
+        failure = self._restore_error(f"the {owner.label}", error)
+        is_closing = _is_closing(owner)
+        owner.fail(error)
+        if is_closing:
+            return
+        if not (connection.options.close_links_that_fail_on_reconnect or _is_dispensable(owner) or _is_locked(error)):
+            self._give_up(failure)
+        connection.report(error, warning=str(failure))
+
+    def _attach_until_unlocked(self, owner: LinkOwner) -> Procedure[JMSError | None]:
+        """Return the final refusal, if any. Reconnecting instead would count a delivery of each prefetched message."""
+        connection = self._connection
+        while True:
+            error = yield from self._await_refusal(owner.attached)
+            if error is None or not _is_locked(error) or connection.now >= self._locks_expire_at:
+                return error
+            with suppress(OperationTimeoutError):
+                yield owner.ended, connection.now + POLL_SECONDS
+            self._check_connected()
+            if owner.state is not INTERRUPTED:
+                return error
+            owner.request_link()
+
+    def _restore_error(self, label: str, refusal: JMSError) -> JMSError:
+        text = f"{self._connection.peer} did not restore {label} after the connection was lost: {refusal}"
+        return wrap_error(ConnectionLostError, text, refusal, refusal.scope)
+
+    def _give_up(self, failure: JMSError) -> NoReturn:
+        self._connection.fail(failure)
+        raise copy_error(failure)
+
+
+def wait_for_any_broker(connection: ClientConnection, timeout: float) -> Procedure[None]:
+    """Wait for a reconnect for `timeout` seconds, and beyond that while a silent broker holds up the others."""
+    failover = connection.failover
+    assert failover is not None
+    deadline = connection.now + timeout
+    limit = connection.now + sum(target.options.connect_timeout or timeout for target in failover.targets)
+    all_tried = failover.connects + len(failover.targets)
+    while connection.offline:
+        try:
+            yield from connection.wait_online(deadline)
+        except OperationTimeoutError:
+            is_due = failover.retries_on_demand or failover.next_attempt_at < limit
+            if connection.now >= limit or failover.connects > all_tried or not is_due:
+                raise OperationTimeoutError(f"there was no connection within {timeout:g} s; nothing was sent") from None
+            deadline = connection.now + POLL_SECONDS
 
 
 def _pause(connection: ClientConnection, until: float) -> Procedure[None]:
@@ -254,10 +309,15 @@ def _pause(connection: ClientConnection, until: float) -> Procedure[None]:
             yield connection.close_requested, until
 
 
-def _is_closing(owner: LinkOwner | None) -> bool:
-    return owner is not None and (owner.closed or (isinstance(owner, ClientConsumer) and owner.closing))
+def _is_locked(error: JMSError) -> bool:
+    """Return whether the broker may only have failed to notice, so far, that our old connection is gone."""
+    return error.condition == "amqp:resource-locked" or isinstance(error, InvalidClientIDError)
 
 
-def _is_temporary(owner: LinkOwner) -> bool:
-    """Return whether the link uses a temporary destination, which is expected to disappear with its creator."""
-    return owner.destination is not None and owner.destination.is_temporary
+def _is_closing(owner: LinkOwner) -> bool:
+    return owner.closed or owner.session.closing or (isinstance(owner, ClientConsumer) and owner.closing)
+
+
+def _is_dispensable(owner: LinkOwner) -> bool:
+    """Return whether a link is only cached, or uses a temporary destination, which disappears with its creator."""
+    return owner.is_cached or (owner.destination is not None and owner.destination.is_temporary)

@@ -53,6 +53,11 @@ SendContext = Future[Any] | Completion | None
 """The recipient of a send's outcome, stored in `Delivery.context`: a blocked caller, a callback, or none."""
 
 
+def is_abandoned(context: SendContext) -> bool:
+    """Return whether the caller of a blocking send has timed out or was cancelled."""
+    return isinstance(context, StepFuture) and context.abandoned
+
+
 class SendTracker:
     """Tracks the unsettled sends of one session."""
 
@@ -96,26 +101,19 @@ class SendTracker:
         elif context is not None and not context.done():
             context.set_result(outcome)
 
-    def wait_for_outcomes(self, link: Link) -> Procedure[None]:
-        """Wait, for up to `close_timeout`, until every send on `link` has an outcome or no longer needs one."""
-        try:
-            yield from self._wait_while(lambda: self._has_pending_sends(link))
-        except OperationTimeoutError as timeout:
-            text = "the broker did not confirm every send within close_timeout, so messages may be lost"
-            raise unknown_outcome(OperationTimeoutError(text, scope="link")) from timeout
-
-    def wait_until_written(self, link: Link) -> Procedure[None]:
-        """Wait, for up to `close_timeout`, until the engine has written the link's queued pre-settled sends."""
-        link.reports_written = True
-        if self._connection.failure is None:
-            yield from self._wait_while(lambda: any(delivery.settled for delivery in _queued_messages(link)))
-
-    def _wait_while(self, is_pending: Callable[[], bool]) -> Procedure[None]:
-        if is_pending():
+    def wait_while(self, is_pending: Callable[[], bool]) -> Procedure[None]:
+        """Wait for sends, for up to `close_timeout`. `wake_finished_waiters` checks `is_pending` again."""
+        deadline = self._connection.close_deadline()
+        while is_pending():
             waiter: Future[None] = StepFuture()
             self._close_waiters[waiter] = is_pending
             try:
-                yield waiter, self._connection.close_deadline()
+                yield waiter, deadline
+            except OperationTimeoutError as timeout:
+                if self._connection.offline:
+                    return  # A close succeeds in an outage. Each send gets an error of its own.
+                text = "the broker did not confirm every send within close_timeout, so messages may be lost"
+                raise unknown_outcome(OperationTimeoutError(text, scope="link")) from timeout
             finally:
                 del self._close_waiters[waiter]
 
@@ -124,36 +122,31 @@ class SendTracker:
             if not is_pending():
                 complete(waiter)
 
-    def wake_all_waiters(self) -> None:
-        for waiter in list(self._close_waiters):
-            complete(waiter)
-
-    def _has_pending_sends(self, link: Link) -> bool:
+    def awaits_outcome(self, link: Link) -> bool:
+        """Return whether a send on `link` has no outcome yet, and still needs one."""
         if link.remote_closed:
             return False
-        deliveries = chain(link.session.outgoing.values(), _queued_messages(link))
+        deliveries = chain(link.session.outgoing.values(), queued_messages(link))
         return any(delivery.link is link and not self._is_abandoned(delivery) for delivery in deliveries)
 
     def _is_abandoned(self, delivery: Delivery) -> bool:
         """Return whether the outcome no longer matters, because the caller gave up or the transaction has ended."""
         if delivery.context is None:
             return self._controller is not None and delivery not in self._controller.unconfirmed
-        return isinstance(delivery.context, StepFuture) and delivery.context.abandoned
+        return is_abandoned(delivery.context)
 
-    def fail_all(self, session: EngineSession, cause: JMSError) -> None:
-        """Fail every pending send of a session that has ended."""
-        self.fail_unwritten(unwritten_messages(session), cause)
-        for delivery in list(session.outgoing.values()):
-            if delivery.context is not None:
-                self.resolve(delivery, unknown_outcome(cause))
+    def fail_waiters(self, cause: JMSError) -> None:
         for waiter in list(self._close_waiters):
             fail(waiter, cause)
 
-    def fail_unwritten(self, deliveries: Iterable[Delivery], cause: JMSError) -> None:
-        """Fail sends that the broker certainly did not receive."""
-        for delivery in deliveries:
+    def fail_sends(self, unwritten: Iterable[Delivery], in_flight: Iterable[Delivery], cause: JMSError) -> None:
+        """Fail the `unwritten` sends, which the broker certainly lacks, and the others, which it may have."""
+        for delivery in unwritten:
             if delivery.context is not None:
                 self.resolve(delivery, cause)
+        for delivery in in_flight:
+            if delivery.context is not None:
+                self.resolve(delivery, unknown_outcome(cause))
 
 
 def _has_lasting_target(link: Link) -> bool:
@@ -164,7 +157,7 @@ def _has_lasting_target(link: Link) -> bool:
     return destination is None or not is_temporary(destination)
 
 
-def _queued_messages(link: Link) -> Iterator[Delivery]:
+def queued_messages(link: Link) -> Iterator[Delivery]:
     """Yield the link's messages that wait for the session window, for output space, or for credit that was revoked."""
     return (transfer.delivery for transfer in chain(link.session.backlog, link.held) if transfer.delivery.link is link)
 

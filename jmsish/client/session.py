@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.errors import copy_error, error_from_peer, unknown_outcome, wrap_error
+from jmsish.client.link_state import NEW, LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.producer import ClientProducer
 from jmsish.client.round_trip import RoundTrip
@@ -45,8 +46,6 @@ from jmsish.modes import AcknowledgeMode
 if TYPE_CHECKING:
     from jmsish.client.connection import ClientConnection
 
-LinkOwner = ClientProducer | ClientConsumer
-
 _log = logging.getLogger("jmsish.client")
 
 
@@ -59,14 +58,17 @@ class ClientSession:
         self.bind(engine_session)
         self.begun: Future[None] = StepFuture()
         self.ended: Future[None] = StepFuture()
-        self.restoring = False
-        """The session existed before a reconnect and is being begun again."""
+        self.is_established = False
+        """Whether the call that creates the session has finished. Until then, it handles the broker's responses."""
         self.ends_with_connection = False
         """A failover does not restore the session, because its owner replaces it."""
         self.reconnect_waiter = ReconnectWaiter("session")
 
+        self.links: dict[LinkOwner, None] = {}
+        """Every producer and consumer that has a link or is to get one, as an ordered set; see `link_state`."""
         self.producers: list[ClientProducer] = []
         self.consumers: list[ClientConsumer] = []
+        """The consumers that messages are shared among. A closed one leaves before its link has ended."""
         self._consumers_by_source: dict[Hashable, list[ClientConsumer]] = {}  # Excludes browsers.
         self.shared_sources: dict[Hashable, None] = {}
         """The source keys that have more than one consumer in this session. The dict serves as an ordered set."""
@@ -74,10 +76,6 @@ class ClientSession:
         """For each shared source, the siblings that have got credit since a consumer was last added."""
         self.stream_positions: dict[Destination, StreamPosition] = {}
         """Positions of earlier consumers of streams. The next consumer of each destination resumes from there."""
-        self.lingering: set[ClientConsumer] = set()
-        """Closed consumers that stay attached until their delivered messages are settled."""
-        self.detaching: set[LinkOwner] = set()
-        """Closed producers and consumers whose `detached` future a call may be waiting for."""
         self._round_trips: set[RoundTrip] = set()
 
         self.controller = TransactionController(connection, self) if mode is AcknowledgeMode.TRANSACTED else None
@@ -106,7 +104,8 @@ class ClientSession:
         """Use a new AMQP session, initially or after a reconnect."""
         self.engine_session = engine_session
         engine_session.context = self
-        self._sends_interrupted = False
+        self.is_interrupted = False
+        """Whether `engine_session` was lost with its connection, and has not been replaced yet."""
         # A streamed receive can close the session window in the middle of a message. Broker-J checks the window only
         # between messages, so accept transfers beyond it.
         engine_session.allows_overrun = self.connection.options.stream_threshold is not None
@@ -123,30 +122,14 @@ class ClientSession:
         return not self.closed and self.failure is None and (controller is None or controller.accepted is not None)
 
     @property
-    def link_owners(self) -> list[LinkOwner]:
-        return [*self.producers, *self.consumers]
-
-    @property
-    def has_waiting_call(self) -> bool:
-        """Whether an application call is blocked on this session, and so would raise the error if the session failed.
-
-        If there is no such call, the error goes to the exception listener instead; see `ClientConnection.report`.
-        """
-        if self.closing:
-            return False
-        return (
-            not self.begun.done()
-            or (self.controller is not None and self.controller.is_waiting_for_sends)
-            or any(consumer.has_waiting_call for consumer in self.consumers)
-            or any(producer.is_waiting_for_link for producer in self.producers)
-            or any(isinstance(delivery.context, Future) for delivery in self.engine_session.outgoing.values())
-        )
+    def has_blocked_send(self) -> bool:
+        return any(producer.has_blocked_send for producer in self.producers)
 
     @property
     def unconfirmed_sends(self) -> int:
         """The number of sent messages that have no outcome yet."""
         count = sum(len(producer.resend_queue) for producer in self.producers)
-        if not self.connection.offline:
+        if not self.is_interrupted:
             count += len(messages_in_flight(self.engine_session)) + len(unwritten_messages(self.engine_session))
         return count
 
@@ -166,6 +149,14 @@ class ClientSession:
         if self.streamed_body is not None:
             self.streamed_body.invalidate()
 
+    def forget(self, owner: LinkOwner) -> None:
+        """Drop a producer or consumer whose state is becoming CLOSED."""
+        if isinstance(owner, ClientConsumer):
+            self.remove_consumer(owner)
+        elif isinstance(owner, ClientProducer) and owner in self.producers:
+            self.producers.remove(owner)
+        self.links.pop(owner, None)
+
     # Consumers
 
     def add_consumer(self, consumer: ClientConsumer) -> Procedure[None]:
@@ -182,16 +173,15 @@ class ClientSession:
         self.check_transaction_scope(consumer.destination, consuming=True)
         yield from self.wait_for_transaction()
         yield from connection.authorise(consumer.address)
-        yield from self._release_for(consumer)
-        if consumer.subscription is not None:
-            yield from connection.subscriptions.free_link_name(consumer.subscription)
-        yield from self.wait_online()
-        yield from connection.declare(consumer.declare_source, self.reconnect_waiter)
         consumer.set_destination(connection.temporary.current(consumer.destination))
-        self.check()
-        self._register(consumer)
         try:
-            consumer.attach_link()
+            yield from self._join_siblings(consumer)
+            if consumer.subscription is not None:
+                yield from connection.subscriptions.free_link_name(consumer.subscription)
+            yield from self.wait_online()
+            yield from connection.declare(consumer.declare_source, self.reconnect_waiter)
+            self.check()
+            consumer.request_link()
             yield consumer.attached, connection.request_deadline()
             # If the connection was lost meanwhile, wait for the reconnect, so that the application's next work goes
             # into a new transaction and not the lost one.
@@ -200,21 +190,19 @@ class ClientSession:
             yield from consumer.cancel_attach()
             raise
 
-    def _release_for(self, consumer: ClientConsumer) -> Procedure[None]:
-        """Requeue what the siblings of a new consumer have prefetched, without visiting those that hold nothing."""
+    def _join_siblings(self, consumer: ClientConsumer) -> Procedure[None]:
+        """Register a new consumer, and requeue what its siblings have prefetched, skipping those that hold nothing."""
         deadline = self.connection.request_deadline()
-        if self.has_sibling(consumer):
+        was_shared = self.has_sibling(consumer)
+        self._register(consumer)  # From now on, neither the requeue nor a reconnect refills a sibling's buffer.
+        if was_shared:
             # They already get credit only on demand. A listener is about to read what it has.
             noted = self._prefetching.pop(consumer.source_key, ())
             yield from self.requeue([other for other in noted if not other.listening], deadline)
         elif siblings := self.siblings(consumer):
-            self._register(consumer)  # Once it has a sibling, the other does not refill its buffer after the requeue.
-            try:
-                yield from self.requeue(siblings, deadline)
-                for sibling in siblings:
-                    yield from sibling.release_by_reattaching()
-            finally:
-                self._unregister(consumer)
+            yield from self.requeue(siblings, deadline)
+            for sibling in siblings:
+                yield from sibling.release_by_reattaching()
 
     def note_prefetching(self, consumer: ClientConsumer) -> None:
         """Note that a consumer may hold credit or unread messages, which it must release for a new sibling."""
@@ -229,10 +217,8 @@ class ClientSession:
         self._listener_candidates.pop(consumer, None)
         if consumer.listening:
             self._update_is_listening()
-        if consumer.unsettled or consumer.in_transaction:
-            self.lingering.add(consumer)
         remaining = self._consumers_by_source.get(consumer.source_key, ())
-        if len(remaining) == 1:
+        if len(remaining) == 1 and self.failure is None:
             remaining[0].replenish()
 
     def _register(self, consumer: ClientConsumer) -> None:
@@ -244,8 +230,6 @@ class ClientSession:
                 self.shared_sources[consumer.source_key] = None
 
     def _unregister(self, consumer: ClientConsumer) -> None:
-        if consumer not in self.consumers:
-            return
         self.consumers.remove(consumer)
         if not consumer.browsing:
             group = self._consumers_by_source[consumer.source_key]
@@ -303,7 +287,7 @@ class ClientSession:
         self.has_idle_siblings = False
         sources = {consumer.source_key for consumer in self.consumers if consumer.listening}
         siblings = [each for each in self.consumers if each.source_key in sources and not each.browsing]
-        idle = [each for each in siblings if not each.listening and (each.buffer or (each.link and each.link.credit))]
+        idle = [each for each in siblings if not each.listening and each.may_hold_unread]
         for consumer in idle:
             yield from consumer.release_by_reattaching()
         if any(not consumer.redelivery.keeps_buffer for consumer in idle):
@@ -472,7 +456,8 @@ class ClientSession:
     def suspend_consumers(self) -> None:
         """Detach the consumers whose messages the broker may have requeued, because the coordinator is unreachable."""
         for consumer in self.consumers:
-            if not (consumer.browsing or consumer.source_key is consumer or consumer.destination.is_temporary):
+            is_exempt = consumer.browsing or consumer.source_key is consumer or consumer.destination.is_temporary
+            if not is_exempt and consumer.state is not NEW:
                 consumer.suspend()
 
     def resume_consumers(self, refusal: JMSError | None) -> None:
@@ -497,8 +482,8 @@ class ClientSession:
         """Wait for the outcomes of asynchronous sends, which must precede a commit or rollback (JMS 3.1, 7.3.4)."""
         with suppress(JMSError):  # The commit or rollback reports the problem.
             for producer in list(self.producers):
-                if producer.completions and producer.link is not None:
-                    yield from self.sends.wait_for_outcomes(producer.link)
+                if producer.completions:
+                    yield from self.sends.wait_while(producer.awaits_outcome)
 
     def commit(self) -> Procedure[None]:
         """Commit the transaction if the broker has accepted all of its sends, and otherwise roll it back.
@@ -524,29 +509,39 @@ class ClientSession:
             self._finish_requeue(consumers)
             raise
         if controller.loss is not None:
-            cause, controller.loss = controller.loss, None
-            yield from self._requeue_after_rollback()
+            cause = controller.loss
+            yield from self._requeue_after_failed_commit()
+            controller.loss = None  # Only now, so that a commit that follows any other error fails too.
             text = f"the transaction was lost before the commit: {cause}"
             raise wrap_error(TransactionRolledBackError, text, cause, "transaction")
         try:
             if controller.has_work:
                 reason = controller.rollback_reason
-                if self.deliveries.delivered and reason is None:
-                    self.deliveries.accept_at_commit()
-                yield from controller.discharge(commit=reason is None)
                 if reason is not None:
+                    with suppress(OperationTimeoutError):  # No commit is sent, so the outcome needs no response.
+                        yield from controller.discharge(commit=False)
                     text = f"the transaction was rolled back: {reason}"
                     raise wrap_error(TransactionRolledBackError, text, reason, "transaction")
+                if self.deliveries.delivered:
+                    self.deliveries.accept_at_commit()
+                yield from controller.discharge(commit=True)
                 self._trace_discharge("committed")
         except TransactionRolledBackError:
             self._trace_discharge("rolled_back")
-            with suppress(OperationTimeoutError):  # A slow drain must not hide the outcome.
-                yield from self._requeue_after_rollback(sources)
+            yield from self._requeue_after_failed_commit(sources)
             raise
         finally:
             self._end_transaction()
             if consumers or self.deliveries.delivered:  # The next transaction must not inherit any messages.
                 self._finish_requeue(consumers, self.deliveries.take_unacknowledged())
+
+    def _requeue_after_failed_commit(self, sources: Iterable[Hashable] = ()) -> Procedure[None]:
+        """Requeue, and let no slow or failed drain hide the outcome: a second commit would find nothing wrong."""
+        try:
+            yield from self._requeue_after_rollback(sources)
+        except JMSError:
+            if self.failure is not None:
+                raise
 
     def _finish_streamed_receives(self, controller: TransactionController) -> Procedure[None]:
         """Wait for streamed messages that the application has received but whose bodies are still arriving.
@@ -615,8 +610,6 @@ class ClientSession:
         for consumer in enlisted:
             consumer.in_transaction = False
             consumer.detach_if_unused()
-        if self.lingering:
-            self.lingering = {consumer for consumer in self.lingering if consumer.unsettled}
 
     def _trace_discharge(self, event: str) -> None:
         if self.connection.trace is not None:
@@ -627,21 +620,26 @@ class ClientSession:
     def on_ended(self, error: AmqpError | None) -> None:
         """Handle the broker's end frame, which may be its response to ours."""
         failure = error_from_peer("the broker ended the session", error, "session")
-        has_waiting_call = self.has_waiting_call
+        should_report = self.is_established and not self.has_blocked_send
         self._fail_requests(failure, wrap_error(ConnectionLostError, str(failure), failure, "session"))
         self.connection.sessions.discard(self)
         if self.closed:
-            complete(self.ended)
+            self._end()
             return
         self.fail(failure)
-        if not has_waiting_call:
-            self.connection.report(failure)
+        if should_report:
+            self.connection.report_unless_raised(failure)
 
     def _fail_requests(self, transaction_error: JMSError, send_error: JMSError) -> None:
         # The transaction goes first, so that a pending commit is reported as in doubt rather than as a failed send.
         if self.controller is not None:
             self.controller.fail(transaction_error, in_doubt=True)
-        self.sends.fail_all(self.engine_session, send_error)
+        self._fail_sends(send_error)
+
+    def _fail_sends(self, error: JMSError) -> None:
+        self.sends.fail_waiters(error)
+        for producer in self.producers:
+            producer.fail_sends(error)
 
     def fail(self, error: JMSError) -> None:
         """Fail the session permanently, with its links and all waiting calls."""
@@ -649,7 +647,7 @@ class ClientSession:
         self._fail_requests(error, error)
         if self.streamed_body is not None:
             self.streamed_body.fail(error)
-        for owner in (*self.link_owners, *self.lingering, *self.detaching):
+        for owner in list(self.links):
             owner.fail(error)
         self.deliveries.clear()
         self._end_round_trips(error)
@@ -672,17 +670,16 @@ class ClientSession:
                 events.append(TransactionLost(self.controller.sent, cause))
             self.controller.on_interrupted(cause, interruption)
         unconfirmed = self._interrupt_sends(cause)
-        self._interrupt_consumers(interruption, events)
+        self._interrupt_deliveries(events)
         self._end_round_trips()
-        for producer in self.producers:
-            producer.on_interrupted(interruption)
-        for owner in self.detaching:
-            owner.link = None
-            complete(owner.detached)
-        if self.restoring:
+        for owner in list(self.links):
+            owner.on_interrupted(interruption)
+        self.wake_dispatcher()
+        if self.is_established:
             fail(self.begun, interruption)
         if self.closed:
-            complete(self.ended)
+            if not self.links:  # Otherwise its close waits for a producer's resends.
+                self._end()
         elif self.ends_with_connection:
             self.fail(cause)
             self.connection.sessions.discard(self)
@@ -690,9 +687,9 @@ class ClientSession:
 
     def _interrupt_sends(self, cause: JMSError) -> int:
         # A failed reconnect attempt may not have replaced the AMQP session, which still lists the same sends.
-        if self._sends_interrupted:
+        if self.is_interrupted:
             return 0
-        self._sends_interrupted = True
+        self.is_interrupted = True
         resend_in_flight = self.connection.options.resend_in_flight
         unconfirmed = 0
         resends = []
@@ -711,35 +708,20 @@ class ClientSession:
         # These are older than any send that still waits from an earlier connection loss.
         for delivery in reversed(resends):
             delivery.link.context.resend_first(delivery)
-        self.sends.wake_all_waiters()
         return unconfirmed if self.controller is None else 0  # Transacted sends are known to be rolled back.
 
-    def _interrupt_consumers(self, interruption: Interrupted, events: list[ConnectionEvent]) -> None:
-        consumers = [*self.consumers, *self.lingering]
+    def _interrupt_deliveries(self, events: list[ConnectionEvent]) -> None:
+        consumers = [owner for owner in self.links if isinstance(owner, ClientConsumer)]
         prefetched = sum(len(consumer.buffer) for consumer in self.consumers if not consumer.browsing)
         if prefetched or self.deliveries.count:
             affected = [consumer.destination for consumer in consumers if consumer.buffer or consumer.unsettled]
             events.append(DeliveriesLost(tuple(dict.fromkeys(affected)), prefetched, self.deliveries.count))
         self.deliveries.clear()
         self.deliveries = DeliveryTracker(self)
-        self.lingering.clear()
         self.enlisted_consumers.clear()
         self._listener_candidates.clear()
-        for consumer in consumers:
-            consumer.on_interrupted(interruption)
-        self.wake_dispatcher()
 
     # Closing
-
-    def wait_detached(self, owner: LinkOwner) -> Procedure[None]:
-        """Wait for the broker to confirm the detach of a closed producer or consumer."""
-        if self.ended.done():
-            return
-        self.detaching.add(owner)
-        try:
-            yield owner.detached, self.connection.close_deadline()
-        finally:
-            self.detaching.discard(owner)
 
     def begin_close(self, listening: bool = False) -> None:
         """Stop delivering messages, end blocked receives, and fail sends that are waiting for credit.
@@ -776,31 +758,31 @@ class ClientSession:
         self.closed = True
         if self.controller is not None and self.controller.sent:
             _log.warning("a session closed with %d uncommitted send(s), which are rolled back", self.controller.sent)
-        for producer in self.producers:
-            producer.fail_resends(ConnectionLostError("the session was closed while waiting to reconnect"))
-        if self.failure is None:
-            try:
-                yield from self._settle_outstanding_work()
-            except JMSError as error:
-                # The broker may never respond, which would leave callbacks and blocked sends waiting.
-                self.sends.fail_all(self.engine_session, wrap_error(ConnectionLostError, str(error), error, "session"))
-                raise
-            finally:
-                self.engine_session.end()
-                for consumer in (*self.consumers, *self.lingering):
-                    self.connection.subscriptions.unregister(consumer)
+        if self.failure is not None:
+            self.connection.sessions.discard(self)
+            return
+        try:
+            yield from self._settle_outstanding_work()
+        except JMSError as error:
+            # The broker may never respond, which would leave callbacks and blocked sends waiting.
+            self._fail_sends(wrap_error(ConnectionLostError, str(error), error, "session"))
+            raise
+        finally:
+            self.engine_session.end()
+            self._end_links()
             if self.engine_session.engine.output_closed:
-                complete(self.ended)  # The connection is lost, so no response will arrive.
-            try:
-                yield self.ended, self.connection.close_deadline()
-            finally:
-                self._end_waiting_calls()
-        self.connection.sessions.discard(self)
+                self._end()  # The connection is lost, so no response will arrive.
+        yield self.ended, self.connection.close_deadline()
+
+    def _awaits_outcomes(self) -> bool:
+        """Return whether a close must wait for sends. It outlasts a cut, but does not wait for a broker to return."""
+        failover = self.connection.failover
+        if self.connection.offline and failover is not None and failover.attempts:
+            return False
+        return any(producer.awaits_outcome() for producer in self.producers)
 
     def _settle_outstanding_work(self) -> Procedure[None]:
-        for producer in list(self.producers):
-            if producer.link is not None:
-                yield from self.sends.wait_for_outcomes(producer.link)
+        yield from self.sends.wait_while(self._awaits_outcomes)
         self.end_streamed_body()
         self.deliveries.flush_lazy()
         consumers = [consumer for consumer in self.consumers if not consumer.browsing]
@@ -818,18 +800,22 @@ class ClientSession:
             unacknowledged = self.deliveries.take_unacknowledged()
             if self.failure is None:
                 self.deliveries.return_to_broker(consumers, unacknowledged)
-            for consumer in self.consumers:
-                consumer.closed = True
 
-    def _end_waiting_calls(self) -> None:
-        """Complete pending detaches and drains, and fail pending attaches, because the session's links have ended."""
-        for owner in list(self.detaching):
-            complete(owner.detached)
-        for consumer in (*self.consumers, *self.lingering):
-            complete(consumer.drain.future)
+    def _end_links(self) -> None:
+        """End the links of a closed session, and the waits for them. The end frame detaches them all."""
+        for owner in list(self.links):
+            if isinstance(owner, ClientConsumer):
+                owner.closed = True
+            owner.end()
         self._end_round_trips()
-        pending: list[Future[None] | None] = [self.begun, *(owner.attached for owner in self.link_owners)]
+        pending: list[Future[None] | None] = [self.begun]
         if self.controller is not None:
             pending += [self.controller.attached, self.controller.declaring]
         for future in pending:
             fail(future, IllegalStateError("the session was closed"))
+
+    def _end(self) -> None:
+        """Finish a close, now that the broker has ended the session or the connection is lost."""
+        self._end_links()
+        self.connection.sessions.discard(self)
+        complete(self.ended)

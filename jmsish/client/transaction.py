@@ -28,6 +28,7 @@ import logging
 from collections import deque
 from collections.abc import Hashable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
 from jmsish.client.errors import ROUTE_DOWN_CONDITIONS, typed_error, wrap_error
@@ -82,7 +83,7 @@ class TransactionHost(Protocol):
 
     engine_session: EngineSession
     reconnect_waiter: ReconnectWaiter
-    restoring: bool
+    is_established: bool
 
     def check(self) -> None: ...
 
@@ -152,10 +153,6 @@ class TransactionController:
     @property
     def has_work(self) -> bool:
         return bool(self.sent or self.sources)
-
-    @property
-    def is_waiting_for_sends(self) -> bool:
-        return self._confirmed is not None
 
     @property
     def _is_discharging(self) -> bool:
@@ -269,7 +266,7 @@ class TransactionController:
             fail(self._discharging, error)
         self.is_unreachable = False
         fail(self.declaring, interruption)
-        if self._session.restoring:
+        if self._session.is_established:  # Otherwise the call that creates the session waits for the next attach.
             fail(self.attached, interruption)
         self._drop_link(cause)
 
@@ -396,6 +393,13 @@ class TransactionController:
                     raise
                 continue  # type: ignore[unreachable]  # The link was lost during the wait.
             self._on_declare_outcome(declaring, outcome)
+
+    def wait_restored(self) -> Procedure[None]:
+        """Wait for the declare of a restore. Unlike `wait_declared`, this never waits for the reconnect itself."""
+        declaring = self.declaring
+        if self._state == DECLARING and declaring is not None and self.loss is None:
+            with suppress(TransactionRolledBackError):  # The control link has ended. The next call attaches another.
+                self._on_declare_outcome(declaring, (yield declaring, self._connection.request_deadline()))
 
     def _wait_reachable(self, deadline: float | None, waiter: ReconnectWaiter) -> Procedure[None]:
         self.retry_attach()

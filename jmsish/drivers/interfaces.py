@@ -129,6 +129,10 @@ class ClientCore(Protocol):
     exception_listener: Callable[[JMSError], Any] | None
 
     @property
+    def track(self) -> Callable[[Steps[T]], Steps[T]]:
+        """Marks an operation as the application's call. What it raises need not go to the exception listener."""
+
+    @property
     def offline(self) -> bool:
         """Whether the connection was lost and the driver must run ``reconnect``."""
 
@@ -165,7 +169,14 @@ class ClientCore(Protocol):
     def unconfirmed_sends(self) -> int:
         """The number of sent messages whose outcome is not yet known."""
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether a close would have to wait for a send."""
+
     def close(self) -> Steps[None]: ...
+
+    def abort_close(self, error: JMSError) -> None:
+        """Fail the pending sends and the connection, because it cannot be closed in time."""
 
     def reconnect(self) -> Steps[None]: ...
 

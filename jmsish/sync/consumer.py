@@ -167,7 +167,6 @@ class MessageConsumer(BaseConsumer, Closeable):
         deadline = Deadline.for_close(session._core.connection)
         self._wait_for_receive(deadline.early().remaining())
         session._driver.run(deadline.bound(self._core.close()))
-        session._consumers.pop(self._core, None)
 
     def _wait_for_receive(self, timeout: float | None) -> None:
         """Wait for an interrupted receive in another thread to return (JMS 3.1, 8.8)."""

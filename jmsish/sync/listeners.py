@@ -60,7 +60,7 @@ class ListenerThread:
 
     def finish(self, timeout: float) -> None:
         """Stop delivering messages and wait for the running listener."""
-        if self._thread.is_alive():
+        if self._thread.is_alive() and not self._session._driver.is_inherited:
             self._session._driver.call(self._session._core.begin_close, self.consumer is not None)
             self.wait_until_idle(timeout)
 
@@ -99,9 +99,9 @@ class ListenerThread:
         driver, core = self._session._driver, self._session._core
         driver.refresh()
         if core.controller is not None and core.controller.accepted is None:
-            driver.run(core.wait_for_transaction())
+            driver.run(core.wait_for_transaction(), is_internal=True)
         if core.has_idle_siblings:
-            driver.run(core.release_for_listeners())
+            driver.run(core.release_for_listeners(), is_internal=True)
         ready = driver.call(self._take)
         if ready is None:
             return 0
@@ -122,7 +122,7 @@ class ListenerThread:
         core = self._session._core
         if core.controller is not None and core.controller.has_work:
             log.warning(NO_AUTOMATIC_ROLLBACK, consumer.destination)
-        return self._session._driver.run(core.listener_failed())
+        return self._session._driver.run(core.listener_failed(), is_internal=True)
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
         """Select the next message and its listener atomically, so that a close or listener change cannot intervene."""

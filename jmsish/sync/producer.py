@@ -186,9 +186,14 @@ class MessageProducer(BaseProducer, Closeable):
 
         Raises:
             IllegalStateError: The caller is a completion callback of this session.
+            OperationTimeoutError: The broker did not respond within ``close_timeout``. The producer is closed anyway.
         """
         driver = self._session._driver
         check_not_in_completion(driver.callbacks.calling, "close a producer", self._session._core)
         deadline = Deadline.for_close(self._session._core.connection)
-        driver.run(deadline.bound(self._core.close()))
-        driver.finish_callbacks(deadline.remaining())
+        try:
+            driver.run(deadline.bound(self._core.close()))
+        except OperationTimeoutError:
+            driver.finish_callbacks(deadline.remaining_for_callbacks())
+            raise
+        driver.finish_callbacks(deadline.remaining_for_callbacks())

@@ -216,7 +216,7 @@ class Case:
         try:
             yield
         except AssertionError as error:
-            self.expect(False, str(error), traceback.format_exc(-1))
+            self.expect(False, str(error) or traceback.format_exc(-1))
         except Exception as error:
             _log.info("the program raised", exc_info=True)
             if isinstance(error, jmsish.UnsupportedFeatureError) and not self.proxy.plan:

@@ -91,8 +91,10 @@ async def move_with_siblings(case):
     session, first, producer = await _open_links(case)
     second = await call(session.create_consumer(case.source))
     turns = itertools.cycle((second, first))
+    consumer = next(turns)
     while not case.ledger.is_done():
-        await case.commit(session, [await case.forward(producer, await case.receive(next(turns)))])
+        if await case.commit(session, [await case.forward(producer, await case.receive(consumer))]) != REFUSED:
+            consumer = next(turns)  # On Classic, a rolled-back message stays with its consumer.
     await case.close_consumers(first, second)
 
 

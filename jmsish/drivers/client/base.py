@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from time import monotonic
@@ -60,6 +61,22 @@ class BaseDriver(ABC):
         self._stepped: SteppedClock | None = None
         self._clock_start = 0.0
         self._shift = 0.0
+        self._pid = os.getpid()
+        self._is_released = False
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child. uWSGI forks without running Python's hooks, so clean-up must ask."""
+        return os.getpid() != self._pid
+
+    @abstractmethod
+    def release(self) -> None:
+        """Close in the background, without a warning, once the sends have finished. Finalizers can call this."""
+
+    def _fail_abandoned_sends(self) -> None:
+        """Queue the callbacks of the sends that an abandoned connection gives up. Requires access to the core."""
+        if self.core.is_sending:
+            self.core.abort_close(ConnectionLostError("it was dropped without close()", scope="connection"))
 
     def follow(self, clock: object) -> None:
         """Track ``clock`` from now on if it is a virtual clock."""

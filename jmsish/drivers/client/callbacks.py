@@ -28,12 +28,13 @@ def reject_coroutine(result: object) -> None:
 
 
 class CallbackThread:
-    """The callback thread of one connection, started on first use."""
+    """The callback thread of one connection, started on first use. After ``end``, it runs only while it has work."""
 
     def __init__(self, name: str) -> None:
         self._name = name
-        self._calls: Mailbox[list[Call] | threading.Event | None] = Mailbox()
-        self._stopped = False
+        self._calls: Mailbox[list[Call] | threading.Event] = Mailbox()
+        self._lock = threading.Lock()  # keeps work from being queued just as the thread exits
+        self._is_ending = False
         self._thread: threading.Thread | None = None
         self._calling: Callable[..., Any] | None = None
 
@@ -48,11 +49,12 @@ class CallbackThread:
 
     def take(self, calls: list[Call]) -> None:
         """Move ``calls`` to the queue, leaving the list empty. Requires the connection lock."""
-        if self._thread is None:
-            self._thread = start_daemon(log, self._run, self._name)
+        with self._lock:
             if self._thread is None:
-                return  # leave them in the list for the next attempt
-        self._calls.put(calls.copy())
+                self._thread = start_daemon(log, self._run, self._name)
+                if self._thread is None:
+                    return  # leave them in the list for the next attempt
+            self._calls.put(calls.copy())
         calls.clear()
 
     def finish(self, timeout: float | None) -> None:
@@ -61,31 +63,36 @@ class CallbackThread:
         if thread is None or threading.current_thread() is thread or not thread.is_alive():
             return  # this includes a forked child, which has no such thread
         returned = threading.Event()
-        self._calls.put(returned)
-        if not self._stopped:  # a stopped thread has run all callbacks and may never see the event
-            wait_interruptibly(returned.wait, timeout)
+        with self._lock:
+            if self._thread is None:
+                return
+            self._calls.put(returned)
+        wait_interruptibly(returned.wait, timeout)
 
     def end(self) -> None:
         """Let the thread exit after the queued callbacks. Does not block."""
-        self._calls.put(None)
+        self._is_ending = True
+        self._calls.put([])
 
     def _run(self) -> None:
-        while (batch := self._calls.get()) is not None:
-            if isinstance(batch, threading.Event):
-                batch.set()
-                continue
-            for function, args in batch:
-                self._calling = function
-                try:
-                    if (result := function(*args)) is not None:
-                        reject_coroutine(result)
-                except BaseException:  # even SystemExit must not stop later callbacks
-                    log_exception(log, "an application callback failed: %r", user_callback(function))
-                finally:
-                    self._calling = None
-            batch.clear()  # do not keep its messages alive while idle
-        self._stopped = True
-        while not self._calls.empty():  # release late callers of `finish`
-            late = self._calls.get()
-            if isinstance(late, threading.Event):
-                late.set()
+        while True:
+            self._run_batch(self._calls.get())
+            if self._is_ending:
+                with self._lock:
+                    if self._calls.empty():
+                        self._thread = None
+                        return
+
+    def _run_batch(self, batch: list[Call] | threading.Event) -> None:
+        if isinstance(batch, threading.Event):
+            batch.set()
+            return
+        for function, args in batch:
+            self._calling = function
+            try:
+                if (result := function(*args)) is not None:
+                    reject_coroutine(result)
+            except BaseException:  # even SystemExit must not stop later callbacks
+                log_exception(log, "an application callback failed: %r", user_callback(function))
+            finally:
+                self._calling = None

@@ -35,13 +35,15 @@ def test_a_stored_failure_does_not_collect_tracebacks(owner):
     peer = Peer()
     session = peer.session(AcknowledgeMode.AUTO)
     consumer = peer.consumer(session)
+    receiving = consumer.receive(None)
+    future, _ = next(receiving)
     peer.engine.close(AmqpError("amqp:connection:forced", "shutting down"))
     peer.pump()
     calls = {"connection": peer.core.check, "session": session.check, "consumer": consumer.check}
     depths = set()
     for _ in range(3):
         with pytest.raises(ConnectionLostError, match="shutting down") as caught:
-            calls.get(owner, consumer.detached.result)()
+            calls.get(owner, future.result)()
         assert caught.value.condition == "amqp:connection:forced"
         depths.add(len(traceback.extract_tb(caught.value.__traceback__)))
     assert len(depths) == 1

@@ -49,7 +49,7 @@ def test_failed_commit_leaves_nothing_for_the_next_one_to_accept(responds):
     session.controller.set_rollback_only(jmsish.JMSError("a send was refused"))
     if not responds:
         peer.answer = None
-    with pytest.raises(jmsish.TransactionRolledBackError if responds else jmsish.OperationTimeoutError):
+    with pytest.raises(jmsish.TransactionRolledBackError):
         peer.run(session.commit())
     peer.run(session.commit())
     assert peer.take_log() == ["rollback", "declare"]

@@ -1,0 +1,78 @@
+"""Decides whether an error has reached the application through one of its calls.
+
+The exception listener gets only the errors that no call raises (JMS 3.1, 6.1.7). A pending request does not show that
+one will: the library may have made it, or its call may have timed out, or may succeed anyway, as a close does. So an
+error is withheld until the calls that it woke have taken their next step, and is reported unless one has raised it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import Any, TypeVar
+
+from jmsish.client.errors import is_caused_by
+from jmsish.client.operations import Procedure
+from jmsish.errors import JMSError
+
+T = TypeVar("T")
+
+
+class WaitingCalls:
+    """The application's calls that wait on one connection. `report` gets the errors that none of them raises."""
+
+    def __init__(self, report: Callable[[JMSError], None]) -> None:
+        self._report = report
+        self._awaited: dict[Procedure[Any], Future[Any]] = {}
+        self._withheld: dict[JMSError, set[Procedure[Any]]] = {}
+
+    def __len__(self) -> int:
+        return len(self._awaited)
+
+    def track(self, call: Procedure[T]) -> Procedure[T]:
+        """Run a procedure whose exceptions reach the application."""
+        result: Any = None
+        error: BaseException | None = None
+        try:
+            while True:
+                wait = call.send(result) if error is None else call.throw(error)
+                error = None
+                self._awaited[call] = wait[0]
+                if self._withheld:
+                    self._on_step(call, None)
+                try:
+                    result = yield wait
+                except GeneratorExit:
+                    call.close()
+                    raise
+                except BaseException as thrown:
+                    error = thrown
+        except StopIteration as stop:
+            error = None
+            return stop.value  # type: ignore[no-any-return]
+        except JMSError as raised:
+            error = raised
+            raise
+        finally:
+            self._awaited.pop(call, None)
+            if self._withheld:
+                self._on_step(call, error)
+            error = None  # Its traceback refers to this frame.
+
+    def report_unless_raised(self, error: JMSError) -> None:
+        """Report an error now or later, unless a call raises it. It must already have ended the waits it affects."""
+        # The garbage collector can end a call at any time, so this iterates over a copy.
+        woken = {call for call, future in self._awaited.copy().items() if future.done()}
+        if woken:
+            self._withheld[error] = woken
+        else:
+            self._report(error)
+
+    def _on_step(self, call: Procedure[Any], raised: BaseException | None) -> None:
+        for error, woken in list(self._withheld.items()):
+            woken.discard(call)
+            if is_caused_by(raised, error):
+                del self._withheld[error]
+            elif not woken:
+                del self._withheld[error]
+                self._report(error)
