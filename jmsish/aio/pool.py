@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 
 from jmsish._api.deadline import Deadline
 from jmsish.aio.concurrency import Semaphore
@@ -13,9 +14,9 @@ from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
 from jmsish.app.settings import ConnectionSettings
 from jmsish.client.errors import copy_error
+from jmsish.client.recovery import wait_for_any_broker
 from jmsish.destination import Destination
-from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
-from jmsish.events import ConnectionEvent, ConnectionInterrupted, ConnectionRestored
+from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError, OperationTimeoutError
 
 _log = logging.getLogger("jmsish.app")
 
@@ -31,73 +32,108 @@ def _no_wait(connection: Connection) -> Deadline:
     return Deadline(connection._core, 0.0)
 
 
-class SharedConnection:
-    """A connection for many sessions. It is opened on first use, and opened again after it has failed."""
+class _Attempt:
+    """An attempt to connect. Only its callers refer to it once it has failed, because the error holds their frames."""
 
-    def __init__(self, settings: ConnectionSettings) -> None:
+    error: JMSError | None = None
+
+
+class SharedConnection:
+    """A connection for many sessions. It is opened on first use, and opened again after it has failed.
+
+    Args:
+        settings: How to connect.
+        on_demand: Whether callers come with work that cannot wait, as a template's do. During a failover, they then
+            cause extra attempts, and ``get`` waits until every broker has been tried. The user's own delays and
+            timeouts take precedence.
+    """
+
+    def __init__(self, settings: ConnectionSettings, *, on_demand: bool = False) -> None:
         self.settings = settings
         self.on_lost: Callable[[Connection, JMSError], None] | None = None
+        self._on_demand = on_demand
         self._connection: Connection | None = None
         self._connecting = Semaphore(1)
-        self._connect_error: JMSError | None = None
-        self._interrupted = False
+        self._attempt = _Attempt()
         self._closed = False
 
     @property
     def is_connected(self) -> bool:
-        return self._connection is not None and not self._connection.is_closed and not self._interrupted
+        connection = self._connection
+        return connection is not None and not connection.is_closed and not connection._core.offline
 
     async def get(self) -> Connection:
         """Return an open connection. Concurrent callers share one connection attempt and its result."""
-        if self._connection is not None:
-            await self._connection._driver.catch_up()
-        earlier_error, timeout = self._connect_error, self.settings.timeout
+        connection = self._connection
+        if connection is not None:
+            await connection._driver.catch_up()
+        if connection is None or connection.is_closed:
+            connection = await self._share_attempt()
+        if connection._core.offline and self._on_demand and not self.settings.sets_call_timeouts:
+            await connection._driver.run(wait_for_any_broker(connection._core, self.settings.timeout), cancellable=True)
+        return connection
+
+    async def _share_attempt(self) -> Connection:
+        attempt = self._attempt
+        timeout = self.settings.attempt_timeout
         if not await self._connecting.acquire(timeout):
             raise OperationTimeoutError(f"could not connect to {self.settings.target.url} within {timeout:g} s")
         try:
             if self._connection is not None and not self._connection.is_closed:
                 return self._connection
-            if self._connect_error is not None and self._connect_error is not earlier_error:
-                raise copy_error(self._connect_error)
-            return await self._connect()
+            if attempt.error is not None:
+                raise copy_error(attempt.error)
+            return await self._replace_connection()
         finally:
             self._connecting.release()
 
-    async def _connect(self) -> Connection:
+    async def _replace_connection(self) -> Connection:
         if self._connection is not None:
             with suppress(JMSError):
                 await self._connection._close(_no_wait(self._connection))
         self._check_open()
         try:
-            connection = await connect(self.settings.url, **self.settings.keywords)
+            connection = await self._connect()
         except JMSError as error:
-            self._connect_error = error
+            self._attempt.error = error
+            self._attempt = _Attempt()
             raise
-        connection.exception_listener = lambda error: self._on_error(connection, error)
-        connection.event_listener = lambda event: self._on_event(connection, event)
-        self._connection, self._interrupted = connection, False
+        core = connection._core
+        connection.exception_listener = self._log_error
+        core.loss_listeners.add(partial(self._on_loss, connection))
+        if core.failover is not None:
+            core.failover.retries_on_demand = self._on_demand and not self.settings.sets_reconnect_delays
+        self._connection = connection
         if self._closed:  # close() ran during the attempt
             await self._disconnect()
         self._check_open()
+        return connection
+
+    async def _connect(self) -> Connection:
+        settings = self.settings
+        try:
+            connection = await connect(settings.url, **settings.keywords)
+        except ValueError as error:
+            if not settings.has_connected:
+                raise
+            # The settings have not changed, so a file has, as in the rotation of a certificate and its key.
+            raise ConnectionLostError(
+                f"cannot connect to {settings.target.url}: {error}", scope="connection"
+            ) from error
+        settings.has_connected = True
         return connection
 
     def _check_open(self) -> None:
         if self._closed:
             raise IllegalStateError("the connection is closed")
 
-    def _on_error(self, connection: Connection, error: JMSError) -> None:
+    def _log_error(self, error: JMSError) -> None:
         # Cached producers are routinely detached, for example when a reply queue is deleted.
         _log.log(logging.INFO if error.scope == "link" else logging.WARNING, "%s", error)
-        if connection.is_closed and self.on_lost is not None:
-            self.on_lost(connection, error)
 
-    def _on_event(self, connection: Connection, event: ConnectionEvent) -> None:
-        if isinstance(event, ConnectionRestored):
-            self._interrupted = False
-        elif isinstance(event, ConnectionInterrupted) and connection is self._connection:
-            self._interrupted = True
-            if self.on_lost is not None:
-                self.on_lost(connection, event.cause)
+    def _on_loss(self, connection: Connection, cause: JMSError) -> None:
+        if self.on_lost is not None:
+            self.on_lost(connection, cause)
 
     async def _disconnect(self) -> None:
         if self._connection is not None:
@@ -107,6 +143,11 @@ class SharedConnection:
     async def close(self) -> None:
         self._closed = True
         await self._disconnect()
+
+    def release(self) -> None:
+        """Close in the background once all sends have finished. This is for finalizers, and does not block."""
+        if self._connection is not None:
+            self._connection._driver.release()
 
 
 class CachingSession:
@@ -128,6 +169,7 @@ class CachingSession:
         if not self.session.transacted:
             await self.trim()
         producer = self._producers[destination] = await self.session.create_producer(destination)
+        producer._core.is_cached = True
         return producer
 
     async def trim(self) -> None:
@@ -175,6 +217,8 @@ class SessionPool:
 
     async def acquire(self, timeout: float | None = None) -> CachingSession:
         timeout = timeout or self._timeout
+        if not self._connection.is_connected:  # first, or callers beyond the pool's size would time out meanwhile
+            await self._connection.get()
         if not await self._permits.acquire(timeout):
             raise OperationTimeoutError(
                 f"no session became free within {timeout:g} s (max_sessions={self._size}); nothing was sent"
@@ -182,6 +226,8 @@ class SessionPool:
         pooled = self._idle.pop()
         try:
             if pooled is not None and await pooled.validate():
+                if not self._connection.is_connected:  # the validation has just noticed a loss
+                    await self._connection.get()
                 return pooled
             connection = await self._connection.get()
             return CachingSession(await connection.create_session(self._transacted))

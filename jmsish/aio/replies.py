@@ -12,6 +12,7 @@ from jmsish.aio.connection import Connection
 from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.pool import SharedConnection
 from jmsish.aio.session import Session
+from jmsish.client.operations import Procedure
 from jmsish.destination import Destination
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
 from jmsish.message import Message
@@ -23,9 +24,8 @@ _log = logging.getLogger("jmsish.app")
 class PendingRequest:
     """A request that waits for its reply."""
 
-    def __init__(self, message: Message, connection: Connection) -> None:
+    def __init__(self, message: Message) -> None:
         self.message = message
-        self.connection = connection
         self._result: Message | JMSError | None = None
         self._done = Event()
 
@@ -33,6 +33,9 @@ class PendingRequest:
         if self._result is None:
             self._result = result
             self._done.set()
+
+    def fail(self, cause: JMSError) -> None:
+        self.complete(ConnectionLostError(f"cannot receive the reply: {cause}", outcome_unknown=True))
 
     async def wait(self, timeout: float) -> Message | None:
         await self._done.wait(timeout)
@@ -50,25 +53,23 @@ class ReplyQueue:
         self._session: Session | None = None
         self._consumer: MessageConsumer | None = None
         self._pending: dict[str, PendingRequest] = {}
-        connection.on_lost = self.fail_pending
 
     @asynccontextmanager
     async def expect(self, message: Message) -> AsyncIterator[PendingRequest]:
         """Set the message's reply-to and correlation ID, and accept its reply until the block ends."""
         connection = await self._connection.get()
-        if not self._connection.is_connected:
-            # Creating a session waits for the reconnect, which gives the reply queue a new name.
-            await (await connection.create_session()).close()
-        message.jms_reply_to = await self._destination(connection)
+        consumer = await self._open_consumer(connection)
         message.jms_message_id = None
         correlation_id = message.jms_correlation_id = uuid.uuid4().hex
-        request = self._pending[correlation_id] = PendingRequest(message, connection)
+        request = self._pending[correlation_id] = PendingRequest(message)
         try:
+            message.jms_reply_to = await consumer._session._driver.run(_watch(consumer, request), cancellable=True)
             yield request
         finally:
+            consumer._core.session.connection.loss_listeners.discard(request.fail)
             del self._pending[correlation_id]
 
-    async def _destination(self, connection: Connection) -> Destination:
+    async def _open_consumer(self, connection: Connection) -> MessageConsumer:
         timeout = self._connection.settings.timeout
         if not await self._opening.acquire(timeout):
             raise OperationTimeoutError(f"could not create the reply queue within {timeout:g} s; nothing was sent")
@@ -80,7 +81,7 @@ class ReplyQueue:
                 self._session = await connection.create_session()
                 self._consumer = await self._session.create_consumer(await self._session.create_temporary_queue())
                 self._consumer.listener = self._on_reply
-            return self._consumer.destination
+            return self._consumer
         finally:
             self._opening.release()
 
@@ -96,8 +97,18 @@ class ReplyQueue:
         else:
             request.complete(reply)
 
-    def fail_pending(self, connection: Connection | None, cause: JMSError) -> None:
-        """Fail the requests whose reply queue ended with ``connection``, or all requests if it is None."""
+    def fail_pending(self, cause: JMSError) -> None:
         for request in self._pending.copy().values():
-            if connection in (None, request.connection):
-                request.complete(ConnectionLostError(f"cannot receive the reply: {cause}", outcome_unknown=True))
+            request.fail(cause)
+
+
+def _watch(consumer: MessageConsumer, request: PendingRequest) -> Procedure[Destination]:
+    """Return the reply queue, and fail the request when that ends with its connection.
+
+    Both happen in one step, after any reconnect has renamed the queue, so that an earlier loss cannot fail the request.
+    """
+    connection = consumer._core.session.connection
+    yield from connection.wait_online()
+    connection.check()
+    connection.loss_listeners.add(request.fail)
+    return consumer.destination

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from time import monotonic
@@ -25,11 +26,13 @@ class _Resources:
     """The connection and sessions of a template in one process or event loop."""
 
     def __init__(self, settings: ConnectionSettings, max_sessions: int) -> None:
-        self.connection = SharedConnection(settings)
+        self.connection = SharedConnection(settings, on_demand=True)
         # Separate pools, so that a plain send inside a transaction block cannot deadlock.
         self.sessions = SessionPool(self.connection, max_sessions)
         self.transacted_sessions = SessionPool(self.connection, max_sessions, transacted=True)
         self.replies = ReplyQueue(self.connection)
+        # The connection's threads or timers keep all of the above alive, but only the template refers to this object.
+        weakref.finalize(self, self.connection.release).atexit = False
 
 
 class JMSTemplate:
@@ -37,7 +40,7 @@ class JMSTemplate:
 
     The template connects on first use and reconnects after a failure. A forked process, or another event loop, gets
     its own connection. A send is never repeated automatically. As a context manager, the template closes when the
-    block ends, and can be entered again.
+    block ends, and can be entered again. A template that is garbage collected closes once its sends have finished.
 
     Args:
         url: The broker's URL, as for ``connect``. The default is the environment variable ``JMSISH_URL``. If that is
@@ -176,7 +179,7 @@ class JMSTemplate:
         resources = self._by_scope.pop(current_scope(), None)
         if resources is not None:
             await resources.connection.close()
-            resources.replies.fail_pending(None, IllegalStateError("the template was closed"))
+            resources.replies.fail_pending(IllegalStateError("the template was closed"))
 
     def _resources(self) -> _Resources:
         if self._closed:

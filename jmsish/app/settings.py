@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import ssl
 from collections.abc import Mapping
 from typing import Any
@@ -9,7 +10,10 @@ from typing import Any
 from jmsish.options import ConnectionOptions, OptionKeywords, parse_url
 from jmsish.options.keywords import Password
 
-_TIMEOUTS = ("connect_timeout", "request_timeout", "send_timeout", "close_timeout")
+_CALL_TIMEOUTS = ("request_timeout", "send_timeout")
+_TIMEOUTS = ("connect_timeout", *_CALL_TIMEOUTS, "close_timeout")
+_DELAY_OPTION = re.compile(r"(?<!initial)reconnect(delay|backoff)")
+"""Finds the options for the delay between attempts, in any spelling. Their values could equal the defaults."""
 
 
 class ConnectKeywords(OptionKeywords, total=False):
@@ -29,11 +33,20 @@ class ConnectionSettings:
         self.timeout = timeout
         self.keywords = dict(keywords)
         self.target = parse_url(url, **{name: value for name, value in keywords.items() if name != "ssl_context"})
+        self.has_connected = False
+        """Whether these settings have worked before, in any process or event loop."""
+        self.sets_reconnect_delays = bool(_DELAY_OPTION.search(" ".join([url, *keywords]).lower().replace("_", "")))
         defaults = ConnectionOptions()
         for name in _TIMEOUTS:
             if all(getattr(broker.options, name) == getattr(defaults, name) for broker in self.target.alternatives):
                 self.keywords.setdefault(name, timeout)
+        self.sets_call_timeouts = any(self.keywords.get(name) != timeout for name in _CALL_TIMEOUTS)
         failover = self.target.failover
         if failover is not None and failover.startup_max_reconnect_attempts is None:
             # Otherwise connect() would block, with no way to interrupt it, until a broker is up.
             self.keywords["startup_max_reconnect_attempts"] = 1
+
+    @property
+    def attempt_timeout(self) -> float:
+        """The seconds that a caller waits for another's attempt to connect, which may meet silent brokers first."""
+        return self.timeout + sum(broker.options.connect_timeout or 0 for broker in self.target.alternatives[1:])
