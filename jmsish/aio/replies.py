@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-import logging
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 
 from jmsish.aio.concurrency import Event, Semaphore
 from jmsish.aio.connection import Connection
 from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.pool import SharedConnection
 from jmsish.aio.session import Session
+from jmsish.client.discards import Discard
 from jmsish.client.operations import Procedure
 from jmsish.destination import Destination
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
 from jmsish.message import Message
 from jmsish.message.ids import message_id_text
-
-_log = logging.getLogger("jmsish.app")
 
 
 class PendingRequest:
@@ -80,12 +79,12 @@ class ReplyQueue:
                         await self._session.close()
                 self._session = await connection.create_session()
                 self._consumer = await self._session.create_consumer(await self._session.create_temporary_queue())
-                self._consumer.listener = self._on_reply
+                self._consumer.listener = partial(self._on_reply, connection)
             return self._consumer
         finally:
             self._opening.release()
 
-    def _on_reply(self, reply: Message) -> None:
+    def _on_reply(self, connection: Connection, reply: Message) -> None:
         correlation_id = reply.jms_correlation_id or ""
         request = self._pending.get(correlation_id)
         if request is None:  # many JMS responders return the request's message ID instead
@@ -93,7 +92,9 @@ class ReplyQueue:
             answered = message_id_text(reply._correlation_id) or ""
             request = next((each for each in pending if each.message.jms_message_id == answered), None)
         if request is None:
-            _log.debug("discarded a late or unknown reply with correlation ID %r", correlation_id)
+            core = connection._core
+            detail = f"correlation ID {correlation_id!r}"
+            connection._driver.call(core.discards.record, Discard.UNEXPECTED_REPLY, detail, core.now)
         else:
             request.complete(reply)
 

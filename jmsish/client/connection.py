@@ -12,6 +12,7 @@ from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake, links
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.discards import DiscardLog
 from jmsish.client.early_delivery import seconds_early
 from jmsish.client.errors import (
     as_connection_lost,
@@ -45,9 +46,9 @@ from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.cbs import CbsClient
 from jmsish.client.vendors.qpid_dispatch import RouterTraits, traits_of
 from jmsish.client.vendors.rabbitmq import can_declare
-from jmsish.client.vendors.rabbitmq_declare import Declarer, explain_release
-from jmsish.client.vendors.rabbitmq_monitor import SubscriptionMonitor
-from jmsish.client.vendors.rabbitmq_queues import QueueManager
+from jmsish.client.vendors.rabbitmq.declare import Declarer, explain_release
+from jmsish.client.vendors.rabbitmq.monitor import SubscriptionMonitor
+from jmsish.client.vendors.rabbitmq.queues import QueueManager
 from jmsish.client.waiting_calls import WaitingCalls
 from jmsish.codec.conditions import EngineStateError, PeerLimitError
 from jmsish.codec.performatives import Open
@@ -153,6 +154,7 @@ class ClientConnection:
         self.track = self.waiting_calls.track
         self.telemetry: Telemetry | None = None
         self.trace = DeliveryTrace.if_enabled(self.calls)
+        self.discards = DiscardLog()
 
         self.sessions: set[ClientSession] = set()
         self.connection_session: ConnectionSession = ConnectionSession(self, lambda: self.temporary.clear())
@@ -258,7 +260,7 @@ class ClientConnection:
                 session.deliveries.flush_lazy()
             else:
                 deadline = flush_at if deadline is None else min(deadline, flush_at)
-        return deadline
+        return self.discards.tick(now, deadline)
 
     def wall_milliseconds(self) -> int:
         return int(self.clock() * 1000)
@@ -491,6 +493,7 @@ class ClientConnection:
         for session in list(self.sessions):
             session.fail(error)
         self.sessions.clear()
+        self.discards.flush()
         self._fail_sends_in_unhandled_events(error)
         self.connection_session.fail(error)
         self._end_declarations(error)
@@ -765,6 +768,7 @@ class ClientConnection:
             except JMSError as error:
                 _log.debug("a session did not close cleanly: %r", error)
         self.closed = True
+        self.discards.flush()
         complete(self.close_requested)
         self._end_declarations(IllegalStateError("the connection is closed"))
         if self.offline:

@@ -20,6 +20,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from jmsish.client import links
+from jmsish.client.discards import Discard
 from jmsish.client.drain import LinkDrain
 from jmsish.client.errors import copy_error, error_from_peer, typed_error
 from jmsish.client.link_state import ATTACHING, CLOSING, LinkOwner
@@ -30,8 +31,8 @@ from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
 from jmsish.client.vendors import qpid_dispatch, vendor_of
-from jmsish.client.vendors.rabbitmq_declare import Declarer, missing_queue_hint
-from jmsish.client.vendors.rabbitmq_streams import StreamPosition
+from jmsish.client.vendors.rabbitmq.declare import Declarer, missing_queue_hint
+from jmsish.client.vendors.rabbitmq.streams import StreamPosition
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import Reader, delivery_count_of, split_header
@@ -443,9 +444,11 @@ class ClientConsumer(LinkOwner):
     def on_delivery(self, delivery: Delivery) -> None:
         if delivery.link is not self.link:
             delivery.link.session.forget(delivery)  # The link has ended, so the broker keeps the message.
+            self._count_if_presettled(1)
             return
         if self.closed and self.drain.future is None:
             self.session.deliveries.send_outcome(delivery, RELEASED)
+            self._count_if_presettled(1)
             return
         if self.redelivery.inspects_arrivals and self.redelivery.on_arrival(delivery):
             pass
@@ -700,6 +703,8 @@ class ClientConsumer(LinkOwner):
 
     def _release_idle_siblings(self) -> Procedure[None]:
         """Requeue the messages that idle siblings have prefetched, so that this consumer can get them."""
+        if self.session.mode is AcknowledgeMode.NONE:
+            return  # The broker has already deleted them, so they must stay with the sibling.
         idle = [other for other in self.session.siblings(self) if other.may_hold_unread and not other.listening]
         for other in idle:
             yield from other.release_by_reattaching()
@@ -878,7 +883,13 @@ class ClientConsumer(LinkOwner):
         self.buffer.clear()
         if unread:
             self._sibling_window = 1
+            self._count_if_presettled(len(unread))
         return unread
+
+    def _count_if_presettled(self, unread: int) -> None:
+        if self.session.mode is AcknowledgeMode.NONE and not self.browsing:
+            connection = self.session.connection
+            connection.discards.record(Discard.UNREAD_PRESETTLED, self.destination, connection.now, unread)
 
     def _drop_unread(self) -> None:
         """Empty the buffer after the link has ended. The broker requeues the messages itself."""

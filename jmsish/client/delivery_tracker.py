@@ -16,10 +16,11 @@ from collections.abc import Iterable
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
+from jmsish.client.discards import Discard
 from jmsish.client.drain import allows_early_settlement
 from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.client.streams import StreamedBody, StreamedMessage
-from jmsish.client.vendors import vendor_of
+from jmsish.client.vendors.expiry import clears_expiry, filters_expired
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import (
@@ -119,11 +120,15 @@ class DeliveryTracker:
             # Without an absolute expiry time, the time to live counts from arrival (Part 3, 3.2.1).
             now = connection.wall_milliseconds() if expiry or header.ttl else 0
             has_expired = expiry and expiry <= now
-            if has_expired and not vendor_of(connection.profile).holds_expired(consumer.destination):
+            if has_expired and filters_expired(consumer, received):
+                reason = Discard.EXPIRED_IN_BROWSER if consumer.browsing else Discard.EXPIRED
+                connection.discards.record(reason, consumer.destination, connection.now)
                 self._discard(consumer, delivery, MODIFIED_FAILED_UNDELIVERABLE)
                 return False
             limit = connection.options.max_redeliveries
             if limit is not None and header.delivery_count > limit and not consumer.browsing:
+                detail = f"{consumer.destination}, as {connection.options.redelivery_outcome}"
+                connection.discards.record(Discard.OVER_MAX_REDELIVERIES, detail, connection.now)
                 self._discard(consumer, delivery, _REDELIVERY_OUTCOMES[connection.options.redelivery_outcome])
                 return False
             redelivery = consumer.redelivery
@@ -131,7 +136,7 @@ class DeliveryTracker:
             if redelivery.inspects_messages and (payload := redelivery.on_message(delivery, received)):
                 received, _ = self._decode(delivery, payload)
             delivery.context = decode_message(received, consumer.destination, connection.prefixes, now)
-            if has_expired:
+            if has_expired and clears_expiry(consumer, received):
                 delivery.context.jms_expiration = 0  # Otherwise a moved or retried copy would expire at once.
         except (DecodeError, MessageFormatError) as error:
             if consumer.include_unreadable and delivery.stream is None:
@@ -163,7 +168,10 @@ class DeliveryTracker:
         action = "skipped" if is_skipped else "returned to the broker as undeliverable"
         error = MessageFormatError(f"a message on {consumer.destination} cannot be read and was {action}: {cause}")
         error.__cause__ = cause
-        self.session.connection.report(error, warning=str(error))
+        connection = self.session.connection
+        connection.discards.record(Discard.UNREADABLE, error, connection.now)
+        if connection.exception_listener is not None:
+            connection.report(error)
 
     def on_delivered(self, consumer: ClientConsumer, delivery: Delivery, to_listener: bool = False) -> None:
         """Settle or record a message that is being passed to the application, then replenish the consumer's credit."""

@@ -134,6 +134,8 @@ def is_target_unavailable(error: BaseException) -> bool:
 def _reports_unavailable_target(error: JMSError) -> bool:
     if error.condition == "amqp:resource-limit-exceeded":
         return True
+    if str(error.description).startswith("resource-limit-exceeded:"):  # qpidd, with amqp:precondition-failed.
+        return True
     if error.condition in ROUTE_DOWN_CONDITIONS or _refusal(error) == _UNDELIVERED:
         return True
     return _refusal(error) == "rejected" and (

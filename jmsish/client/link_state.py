@@ -20,7 +20,7 @@ from jmsish.errors import IllegalStateError, JMSError
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
-    from jmsish.client.vendors.rabbitmq_declare import Declarer
+    from jmsish.client.vendors.rabbitmq.declare import Declarer
 
 
 class LinkState(Enum):

@@ -14,7 +14,7 @@ from jmsish.client.operations import Interrupted, Procedure, StepFuture, close_q
 from jmsish.client.reattach import redirect_hint
 from jmsish.client.send_tracker import Completion, SendContext, is_abandoned, queued_messages
 from jmsish.client.vendors import qpid_dispatch, vendor_of
-from jmsish.client.vendors.rabbitmq_declare import Declarer, missing_queue_hint
+from jmsish.client.vendors.rabbitmq.declare import Declarer, missing_queue_hint
 from jmsish.codec.message.data_body import with_data_body
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source
@@ -321,6 +321,7 @@ class ClientProducer(LinkOwner):
         """Write the attach frame, unless the producer needs no link of its own (see `has_own_link`)."""
         connection = self.session.connection
         has_full_relay = connection.offers(links.ANONYMOUS_RELAY) and not connection.router.has_link_routes
+        has_full_relay &= not vendor_of(connection.profile).relay_drops_unroutable
         self.has_own_link = self.destination is not None or self._is_relay
         self.has_own_link |= has_full_relay and connection.declarer is None
         if not self.has_own_link:

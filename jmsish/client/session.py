@@ -28,7 +28,7 @@ from jmsish.client.send_tracker import SendTracker, messages_in_flight, unwritte
 from jmsish.client.streams import StreamedBody
 from jmsish.client.transaction import TransactionController
 from jmsish.client.vendors import vendor_of
-from jmsish.client.vendors.rabbitmq_streams import StreamPosition
+from jmsish.client.vendors.rabbitmq.streams import StreamPosition
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
@@ -178,6 +178,7 @@ class ClientSession:
             yield from self._join_siblings(consumer)
             if consumer.subscription is not None:
                 yield from connection.subscriptions.free_link_name(consumer.subscription)
+                yield from connection.subscriptions.replace_if_changed(consumer)
             yield from self.wait_online()
             yield from connection.declare(consumer.declare_source, self.reconnect_waiter)
             self.check()

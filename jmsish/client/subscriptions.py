@@ -16,6 +16,8 @@ from typing import Protocol
 from jmsish.client.connection_session import ConnectionSession, ControlLink
 from jmsish.client.links import convert_attach_errors
 from jmsish.client.operations import Interrupted, Procedure
+from jmsish.client.vendors import vendor_of
+from jmsish.client.vendors.qpidd import QpiddSubscriptions
 from jmsish.codec.termini import Target
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSError
@@ -46,6 +48,7 @@ class Subscriber(Protocol):
     subscription: Subscription | None
     destination: Destination
     selector: str | None
+    no_local: bool
     closed: bool
 
     def detach(self) -> None: ...
@@ -72,6 +75,7 @@ class SubscriptionRegistry:
     def __init__(self, session: ConnectionSession, find_queues: Callable[[], SubscriptionQueues | None]) -> None:
         self.session = session
         self._find_queues = find_queues
+        self._qpidd = QpiddSubscriptions(session)
         self._connection = session.connection
         self._groups: dict[Subscription, _SubscriberGroup] = {}
         self._pending_detaches: dict[Future[None], str] = {}
@@ -107,6 +111,17 @@ class SubscriptionRegistry:
             if other.closed and not (subscription.shared and other.subscription == subscription):
                 other.detach()  # It is closed, and stayed attached only because it has unsettled messages.
         yield from self.wait_for_detaches(subscription.name)
+
+    def replace_if_changed(self, consumer: Subscriber) -> Procedure[None]:
+        """Delete the subscription that a new consumer redefines, if the broker would keep the old definition."""
+        assert consumer.subscription is not None
+        while vendor_of(self._connection.profile).has_subscription_queues:
+            with suppress(Interrupted):
+                yield from self._connection.wait_online()
+                self.check(consumer)
+                definition = (consumer.destination, consumer.selector, consumer.no_local)
+                yield from self._qpidd.replace_if_changed(consumer.subscription.name, definition)
+                return
 
     def wait_for_detaches(self, name: str) -> Procedure[None]:
         """Wait until the broker has confirmed every detach from the subscription `name`.
@@ -204,6 +219,8 @@ class SubscriptionRegistry:
         yield from connection.open()
         if (queues := self._find_queues()) is not None:
             return (yield from queues.prepare_deletion(name))
+        if vendor_of(connection.profile).has_subscription_queues:
+            return (yield from self._qpidd.prepare_deletion(name))
         with convert_attach_errors(f"to the subscription {name[:80]!r}"):
             link = self.session.begin().receiver(
                 self.link_name(Subscription(name, durable=True, shared=True), 1),

@@ -35,6 +35,7 @@ from jmsish.client.errors import ROUTE_DOWN_CONDITIONS, typed_error, wrap_error
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.links import OUTCOMES
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, complete, fail
+from jmsish.client.vendors import Vendor, vendor_of
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import MESSAGE_ID, peek_properties
@@ -202,7 +203,7 @@ class TransactionController:
         link = self.link
         if link is None or self._connection.router.is_refusal(link):
             return
-        error = _unusable_coordinator_error(link)
+        error = _unusable_coordinator_error(link, vendor_of(self._connection.profile))
         if error is None:
             complete(self.attached)
         else:
@@ -500,14 +501,18 @@ def no_coordinator_error(cause: JMSError, behind_router: bool) -> JMSError:
     return wrap_error(error_class, f"{_NO_TRANSACTIONS}: {cause}", cause, "link")
 
 
-def _unusable_coordinator_error(link: Link) -> JMSError | None:
+def _unusable_coordinator_error(link: Link, vendor: Vendor) -> JMSError | None:
     """Return an error if the coordinator lacks local transactions or its size limit is too small for a discharge.
 
     Checking the coordinator's capabilities is the controller's duty (Part 4, 4.5.1).
     """
     target, limit = link.remote_target, link.remote_max_message_size
-    # Some brokers support local transactions but list no capabilities.
-    if not isinstance(target, Coordinator) or (target.capabilities and LOCAL_TRANSACTIONS not in target.capabilities):
+    if isinstance(target, Coordinator):
+        # Some brokers support local transactions but list no capabilities.
+        is_usable = not target.capabilities or LOCAL_TRANSACTIONS in target.capabilities
+    else:
+        is_usable = not vendor.confirms_coordinator
+    if not is_usable:
         return UnsupportedFeatureError("the broker's coordinator has no local transactions", scope="link")
     if 0 < limit < MAX_COMMAND_SIZE:
         return SendRejectedError(

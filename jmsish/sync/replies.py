@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
-import logging
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 
+from jmsish.client.discards import Discard
 from jmsish.client.operations import Procedure
 from jmsish.destination import Destination
 from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
@@ -18,8 +19,6 @@ from jmsish.sync.connection import Connection
 from jmsish.sync.consumer import MessageConsumer
 from jmsish.sync.pool import SharedConnection
 from jmsish.sync.session import Session
-
-_log = logging.getLogger("jmsish.app")
 
 
 class PendingRequest:
@@ -81,12 +80,12 @@ class ReplyQueue:
                         self._session.close()
                 self._session = connection.create_session()
                 self._consumer = self._session.create_consumer(self._session.create_temporary_queue())
-                self._consumer.listener = self._on_reply
+                self._consumer.listener = partial(self._on_reply, connection)
             return self._consumer
         finally:
             self._opening.release()
 
-    def _on_reply(self, reply: Message) -> None:
+    def _on_reply(self, connection: Connection, reply: Message) -> None:
         correlation_id = reply.jms_correlation_id or ""
         request = self._pending.get(correlation_id)
         if request is None:  # many JMS responders return the request's message ID instead
@@ -94,7 +93,9 @@ class ReplyQueue:
             answered = message_id_text(reply._correlation_id) or ""
             request = next((each for each in pending if each.message.jms_message_id == answered), None)
         if request is None:
-            _log.debug("discarded a late or unknown reply with correlation ID %r", correlation_id)
+            core = connection._core
+            detail = f"correlation ID {correlation_id!r}"
+            connection._driver.call(core.discards.record, Discard.UNEXPECTED_REPLY, detail, core.now)
         else:
             request.complete(reply)
 
