@@ -24,7 +24,7 @@ EXCLUDED = {
     "bundled": {},
     # Artemis moves a message to its own DLQ after ten deliveries. tests/interop has a storm of nine cuts.
     "artemis": _ONLY_BUNDLED | {"storm": [True]},
-    "broker-j": _ONLY_BUNDLED,
+    "broker-j": _ONLY_BUNDLED | {"incident": ["deployments"]},  # by default, it spreads a group over the units
     "classic": _ONLY_BUNDLED | {"source": ("shared", "shared-durable", "client-ids", "wildcard")},
     "rabbitmq": _ONLY_BUNDLED | {"source": FEATURES["source"][1:], "selector": [True], "retry": ["requeue"]},
     "rabbitmq-declare": _ONLY_BUNDLED | {"selector": [True]},

@@ -34,6 +34,7 @@ FEATURES = {
     "full": (None, "reject", "block"),
     "faults": (None, "restarts", "cuts", "failover"),
     "storm": (False, True),
+    "incident": (None,),
 }
 
 # Each entry lists the values that cannot be combined with one choice.

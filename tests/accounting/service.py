@@ -173,7 +173,8 @@ class Service:
         if fate == "flaky" and count <= FLAKY_FAILURES:
             raise Flaky
         if fate == "outage" and count <= OUTAGE_FAILURES:
-            raise Down(fate) if self.features.outage == "pause_on" else jmsish.DependencyDown(retry_after=0.01)
+            seconds = 0.01 if self.features.outage == "retry_after" else 1 - count
+            raise Down(fate) if self.features.outage == "pause_on" else jmsish.DependencyDown(retry_after=seconds)
         if fate == "unheard":
             context.send(f"topic://{self.system.prefix}unheard", "anyone?")
         if replies:

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import jmsish
 from jmsish.cli.main import main as run_command
 from tests.accounting.databases import DATABASES
+from tests.accounting.incidents import Incident
 from tests.accounting.ledger import GROUPS, Item, Ledger
 from tests.accounting.service import MAX_FAULTS, Service
 from tests.support.app import TIMEOUT, blocking_api, wait_for
@@ -169,6 +170,15 @@ class System:
             wait_for(lambda: not (self._collect() or self.database.query("SELECT id FROM jmsish_outbox")))
         self._collect()
         self._check()
+        if self.features.incident:
+            self._run_incident()
+
+    def _run_incident(self):
+        url = (self._server or self._broker.listen()).url + "?jms.declare=true" * self._declares
+        queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
+        flow = {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch")}
+        with Incident(url, queues, self.api, flow, self._options, is_real=self._server is not None) as incident:
+            getattr(incident, self.features.incident)()
 
     def _publish(self):
         features, choose, sends = self.features, self._choose, []

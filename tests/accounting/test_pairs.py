@@ -12,7 +12,10 @@ SYSTEMS = cover_pairs()
 STORMS = [each for each in SYSTEMS if each.storm][:4]
 # A storm takes seconds, so the other systems have theirs only in `python -m tests.accounting --pairs`.
 TESTED = [each if each in STORMS else Features(**vars(each) | {"storm": False}) for each in SYSTEMS]
-QUICK = [each for each in TESTED if not each.storm][:2]  # the others are marked as slow
+# The same goes for incidents, of which each runs once here.
+INCIDENTS = list({each.incident: each for each in TESTED if each.concurrency > 1}.values())
+TESTED = [each if each in INCIDENTS else Features(**vars(each) | {"incident": None}) for each in TESTED]
+QUICK = [each for each in TESTED if not (each.storm or each.incident)][:2]  # the others are marked as slow
 
 
 @pytest.fixture(scope="module")

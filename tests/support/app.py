@@ -1,6 +1,7 @@
 """Runs the asyncio Worker and JMSTemplate behind a blocking interface, so that one test covers both APIs."""
 
 import asyncio
+import ctypes
 import inspect
 import json
 import subprocess
@@ -68,6 +69,14 @@ def wait_for(condition):
         assert time.monotonic() < deadline, "the condition was not met in time"
         time.sleep(0.005)
     return result
+
+
+def hold_gil(seconds):
+    """Stop every thread of the process, as a long call into a C extension does."""
+    if sys.platform == "win32":
+        ctypes.PyDLL("kernel32").Sleep(int(1000 * seconds))
+    else:
+        ctypes.PyDLL(None).poll(None, 0, int(1000 * seconds))
 
 
 def take(url, queue, count=1):

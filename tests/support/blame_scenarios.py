@@ -40,6 +40,21 @@ class Site(ExitStack):
             self.source, **{"backoff": 0.01, "max_backoff": 0.01, "dead_letter": self.dead} | options
         )
 
+    def fail_deliveries(self, times, count=1, queue=None):
+        """Raise the delivery counts as other processes do when they crash."""
+        for _ in range(times):
+            with jmsish.connect(self.url) as connection:
+                session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+                consumer = session.create_consumer(queue or self.source, prefetch=0)
+                assert all(consumer.receive(TIMEOUT) for _ in range(count))
+
+    def cut_and_wait(self, worker):
+        """Cut the connection, and wait until the worker has noticed."""
+        state = worker._supervisor.units[0].subscriber.dispatcher.state
+        losses = state.loss_count
+        self.relay.cut()
+        wait_for(lambda: state.loss_count > losses)
+
     def cut_during_pause(self, worker, times):
         """Cut the connection each time that the worker has got its message again, or has dead-lettered it."""
         for cuts in range(times):

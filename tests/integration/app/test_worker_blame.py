@@ -54,15 +54,6 @@ class TestWithoutTransactions(BlameScenarios):
         return quorum
 
 
-def fail_deliveries(site, times, count=1):
-    """Raise the delivery counts as other processes do when they crash."""
-    for _ in range(times):
-        with jmsish.connect(site.url) as connection:
-            session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
-            consumer = session.create_consumer(site.source, prefetch=0)
-            assert all(consumer.receive(TIMEOUT) for _ in range(count))
-
-
 def pause(message):
     raise jmsish.DependencyDown
 
@@ -86,7 +77,7 @@ def test_lost_connections_excuse_no_message_that_was_sent_much_later(site, monke
         site.cut_during_pause(worker, 4)
         wait_for(lambda: worker.health.paused == 5)
         site.send("guilty")
-        fail_deliveries(site, 3)
+        site.fail_deliveries(3)
         may_end.set()
         wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
     assert take_bodies(site.url, "dead") == ["guilty"]
@@ -103,7 +94,7 @@ def test_worker_that_ran_before_a_message_was_sent_doubts_its_count(site, failur
     with worker:
         wait_for(lambda: worker.health.listeners[0].oldest_running > 0.002)
         site.send(*["worn"] * (not is_older))
-        fail_deliveries(site, failures)
+        site.fail_deliveries(failures)
         may_end.set()
         wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
     assert worker.health.dead_lettered == (not is_handled)
@@ -419,7 +410,7 @@ def test_batch_is_committed_before_a_suspect_in_it_is_handled(site, app):
             wait_for(lambda: worker._supervisor.units[0]._receiver.has_backlog)
 
     site.send("suspect")
-    fail_deliveries(site, 2)
+    site.fail_deliveries(2)
     with jmsish.JMSTemplate(site.url) as jms:
         for body in ("first", "urgent"):
             jms.send("in", body, priority=9)
