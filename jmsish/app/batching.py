@@ -6,7 +6,7 @@
     ungrouped single messages that another unit could take         0, and the next one is requested with the commit
     otherwise                                                      the batch size, within the broker's limit
 
-``History.max_held`` caps the result.
+``History.max_held`` caps the result. Beyond it, a group's returned messages are fetched together: see ``returns``.
 """
 
 from __future__ import annotations
@@ -83,6 +83,9 @@ class BatchSizer:
         self._count += 1
         self._max_held = max_held
         return self.prefetch
+
+    def wants_all_returned(self, history: History, is_grouped: bool) -> bool:
+        return is_grouped and history.returns > 0 and not history.is_suspect and self._flow.prefetch != 0
 
     def is_full(self, now: float) -> bool:
         return self._count >= self.size or now - self._started_at > self.fill_seconds

@@ -11,6 +11,8 @@ from jmsish.client.vendors.rabbitmq.returns import MAX_RETURNS
 UNLIMITED = sys.maxsize
 _SUSPECT_CRASHES = 2  # one is normal after a process was killed for any reason
 _DOUBTFUL_MAX_CRASHES = 30
+_MAX_HELD = (64, 16, 4, 1)
+_RETURNS_MARGIN = 8  # the messages that are no longer held then have some returns left
 
 
 class Evidence(NamedTuple):
@@ -34,6 +36,7 @@ class History(NamedTuple):
 
     crashes: int = 0
     attempts: int = 0
+    returns: int = 0
     is_suspect: bool = False
     is_near_deletion: bool = False
     max_held: int = UNLIMITED
@@ -73,5 +76,8 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     may_crash = crashes >= max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
     # At the broker's limit it cannot be given back, so it does not wait for other suspects.
     is_suspect = may_crash and returns < max_returns and not evidence.is_private
-    max_held = 128 >> max(returns, failures) if returns or failures else UNLIMITED
-    return History(crashes, attempts, is_suspect, is_near_deletion, max_held, reason)
+    # Holding only a part of a group can reorder it, so that is put off until a limit is near.
+    near = max(policy.max_deliveries - len(_MAX_HELD), 1)
+    step = max((returns if knows_queue_limit else failures) - near, returns - (max_returns - _RETURNS_MARGIN))
+    max_held = UNLIMITED if step < 0 else _MAX_HELD[min(step, len(_MAX_HELD) - 1)]
+    return History(crashes, attempts, returns, is_suspect, is_near_deletion, max_held, reason)

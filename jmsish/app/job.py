@@ -23,12 +23,12 @@ from jmsish.app.history import FIRST_DELIVERY, Evidence, History, judge
 from jmsish.app.listener_state import ListenerState
 from jmsish.app.log_fields import create_log_fields
 from jmsish.app.policy import Action, Cause, Decision, Failure, Progress, classify_send
+from jmsish.app.returns import count_returns
 from jmsish.app.routing import Listener
 from jmsish.client.connection import ClientConnection
 from jmsish.client.links import MandatoryTopic
 from jmsish.client.vendors import Vendor, vendor_of
-from jmsish.client.vendors.rabbitmq.returns import count_clean_returns, has_returns
-from jmsish.codec.message import delivery_count_of
+from jmsish.client.vendors.rabbitmq.returns import has_returns
 from jmsish.codec.message.sections import bare_offset
 from jmsish.destination import Destination, Queue
 from jmsish.engine.delivery import Delivery
@@ -326,10 +326,9 @@ def examine(
     returns = 0
     is_subscription = delivery.link.context.subscription is not None  # as opposed to its retry queue
     counts_stops = source.durable and is_subscription and vendor_of(connection.profile).counts_subscription_stops
-    if connection.profile.counts_releases and message.delivery_count:
+    if connection.profile.counts_releases:
         # RabbitMQ flags a message after any return, but only a quorum queue counts, and only the failed ones.
-        counted = delivery_count_of(delivery.payload)
-        returns = counted + count_clean_returns(delivery.payload)
+        counted, returns = count_returns(delivery)
         failures = counted if returns else failures
         counts_stops = not counted
     sent_at = message.jms_timestamp

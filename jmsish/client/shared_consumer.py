@@ -174,6 +174,16 @@ class SharedConsumer:
             while self._idle:
                 self._idle.popleft().set_result(None)
 
+    def run_exclusively(self, delivery: Delivery, steps: Procedure[None]) -> Procedure[None]:
+        """Hand out nothing while the receiver of `delivery` uses the consumer. Do nothing if another one has it."""
+        if self._exclusive is None:
+            self._exclusive = delivery
+            try:
+                yield from steps
+            finally:
+                self._exclusive = None
+                self.replenish()
+
     def _take_waiting(self) -> list[Delivery]:
         """Remove and return the waiting deliveries, which the caller must release."""
         waiting = [delivery for deliveries in self._groups.values() for delivery in deliveries]

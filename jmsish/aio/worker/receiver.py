@@ -14,6 +14,8 @@ from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.session import Session
 from jmsish.aio.worker.client import close_session
 from jmsish.app.job import Job
+from jmsish.app.policy import RetryPolicy
+from jmsish.app.returns import fetch_returned
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import StepFuture
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
@@ -36,6 +38,7 @@ class Receiver:
         self.held = held
         self.transaction = session._core.controller
         self.reads_stream = consumer._core.reads_stream
+        self._has_fetched = False
         self._core = consumer._core
         self._driver = session._driver
         self._is_traced = session._core.connection.telemetry is not None
@@ -92,6 +95,12 @@ class Receiver:
         if prefetch != self.prefetch:
             self.prefetch = prefetch
             self._driver.call(self._core.set_prefetch, prefetch)
+
+    async def fetch_returned(self, job: Job) -> None:
+        """Fetch the returned messages that follow this one, once for each consumer."""
+        if not self._has_fetched:
+            self._has_fetched = True
+            await self._driver.run(fetch_returned(self._core, job.listener.policy, job.delivery))
 
     def request_one(self) -> None:
         """Ask for one message without waiting for it."""
@@ -157,9 +166,11 @@ class Receiver:
         await jobs[-1].message.acknowledge()
         return True
 
-    async def close(self, unfinished: Sequence[Delivery]) -> bool:
+    async def close(self, unfinished: Sequence[Delivery], policy: RetryPolicy) -> bool:
         """Release the unfinished messages and close. Return False if the broker did not respond in time."""
         self._driver.call(self.held.release, unfinished)
+        self._driver.call(self._core.begin_close)
+        await self._driver.run(fetch_returned(self._core, policy))
         return await close_session(self.session)
 
 
@@ -169,6 +180,7 @@ class SharedReceiver(Receiver):
     def __init__(self, owner: Receiver, shared: SharedConsumer) -> None:
         super().__init__(owner.session, owner.consumer, owner.held)
         self._arrival: Future[Delivery | None] | None = None
+        self._owner = owner
         self._shared = shared
 
     async def receive(self) -> tuple[Message, Delivery] | None:
@@ -211,6 +223,12 @@ class SharedReceiver(Receiver):
             self._driver.call(self._shared.add_prefetch, prefetch - self.prefetch)
             self.prefetch = prefetch
 
+    async def fetch_returned(self, job: Job) -> None:
+        if not self._owner._has_fetched:
+            self._owner._has_fetched = True
+            fetch = fetch_returned(self._core, job.listener.policy, job.delivery)
+            await self._driver.run(self._shared.run_exclusively(job.delivery, fetch))
+
     async def stop_prefetching(self) -> None:
         self.set_prefetch(0)  # the unread messages are not this unit's
 
@@ -240,7 +258,7 @@ class SharedReceiver(Receiver):
         self._driver.flush_soon()
         return True
 
-    async def close(self, unfinished: Sequence[Delivery]) -> bool:
+    async def close(self, unfinished: Sequence[Delivery], policy: RetryPolicy) -> bool:
         returned = self._driver.call(self._shared.leave, unfinished)
         self._driver.flush()  # the last acknowledgements
-        return returned is None or await super().close(returned)
+        return returned is None or await super().close(returned, policy)

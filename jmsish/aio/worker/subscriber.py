@@ -80,7 +80,7 @@ class Subscriber:
                 return first
             self._shared = first.share(count_extra_waiting(self._flow), partial(self._inspect, client))
             if self._shared.is_closed:
-                await first.close([])
+                await close_session(first.session)
         return receiver
 
     def _inspect(self, client: Client, delivery: Delivery) -> Redelivery:

@@ -168,6 +168,8 @@ class Unit:
         if self._adds_retry_unit:
             self._adds_retry_unit = False
             self._shared.add_retry_unit(self)
+        if self._batch.wants_all_returned(job.history, is_grouped=job.group is not None):
+            await self._receiver.fetch_returned(job)
         if seconds := job.admit(self._dispatcher.retry_queue):
             await self._settle(keep=job)
             await self._wait(job, seconds)
@@ -443,9 +445,10 @@ class Unit:
             self._is_receiving = False
             self._state.permits.end_call(self, self._now())
             self._isolation.leave(self)
-            unfinished = [job for job in self._jobs if not job.is_committed]
+            self._committer.abandon_sends()
+            unfinished = [job.delivery for job in self._jobs if not job.is_committed]
             self._jobs = []
-            self.close_timed_out = not await self._committer.close(unfinished)
+            self.close_timed_out = not await receiver.close(unfinished, self._dispatcher.default_listener.policy)
 
     async def _prepare(self, client: Client) -> None:
         subscriber = self.subscriber

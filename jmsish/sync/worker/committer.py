@@ -218,11 +218,9 @@ class Committer(ABC):
         text = f"the broker has not confirmed a send to {send.destination}: it is full, or the broker is in alarm"
         return OperationTimeoutError(text, outcome_unknown=self.receiver.transaction is None)
 
-    def close(self, unfinished: Sequence[Job]) -> bool:
-        """Release the unfinished messages and close. Return False if the broker did not respond in time."""
+    def abandon_sends(self) -> None:
         for _, _, outcome in self._pending:
             self.client.abandon_send(outcome)
-        return self.receiver.close([job.delivery for job in unfinished])
 
 
 class TransactedCommitter(Committer):

@@ -132,7 +132,7 @@ def test_cuts_wear_out_few_messages_of_a_hot_group(quorum, app):
         wait_for(lambda: worker.health.processed + worker.health.dead_lettered >= 400)
     assert worker.health.dead_lettered == 0
     assert sum(count > 8 for count in counts.values()) == 1
-    assert sum(count > 4 for count in counts.values()) <= 32
+    assert sum(count > 6 for count in counts.values()) <= 16
 
 
 def test_attempts_of_a_message_without_an_id_survive_a_reconnect(site, app):

@@ -6,6 +6,7 @@ import uuid
 import pytest
 
 import jmsish
+from tests.accounting.incidents import Incident
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, retry_client_id, slow
 from tests.support.app import blocking_api, run_until, take, wait_for
 from tests.support.blame_scenarios import BlameScenarios, Site
@@ -85,6 +86,55 @@ def test_single_active_consumer_goes_on_after_a_failover_beside_a_slow_handler(s
             wait_for(lambda: worker.health.processed == 3)
         finally:
             may_end.set()
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [20, *slow(1)])
+def test_ten_clean_stops_keep_a_groups_order(server, app, concurrency):
+    source = f"single.{uuid.uuid4().hex}"
+    server.declare_queue(source, single_active_consumer=True)
+    queues = source, server.create_queue(), server.create_queue()
+    with Incident(server.url, queues, app, {"concurrency": concurrency}, {}, is_real=True) as incident:
+        incident.deployments()
+
+
+@on_brokers("rabbitmq:quorum")
+def test_stops_do_not_delete_a_much_returned_message_behind_a_paused_one(site):
+    def pause(message):
+        raise jmsish.DependencyDown
+
+    site.send("paused", "returned")
+    with jmsish.connect(site.url) as first, jmsish.connect(site.url) as second:
+        sessions = [each.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT) for each in (first, second)]
+        assert sessions[0].create_consumer(site.source, prefetch=0).receive(TIMEOUT)
+        site.fail_deliveries(17)
+        assert sessions[1].create_consumer(site.source, prefetch=0).receive(TIMEOUT)
+        first.close()
+    worker = jmsish.Worker(site.url)
+    site.listen(worker)(pause)
+    for _ in range(5):
+        run_until(worker, paused=1)
+    assert [take(site.url, queue)[0].body for queue in (site.source, site.dead)] == ["paused", "returned"]
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [20, *slow(1)])
+def test_three_cuts_keep_a_groups_order(site, app, concurrency):
+    worker, is_up, handled = app.Worker(site.relay_url), threading.Event(), []
+
+    @site.listen(worker, concurrency=concurrency)
+    def handle(body: str):
+        if body == "25" and not is_up.is_set():
+            raise jmsish.DependencyDown
+        handled.append(int(body))
+
+    site.send(*map(str, range(200)), group="customer")
+    with worker:
+        site.cut_during_pause(worker, 3)
+        wait_for(lambda: worker.health.paused > 3)
+        is_up.set()
+        wait_for(lambda: len(set(handled)) == 200)
+    assert list(dict.fromkeys(handled)) == list(range(200))
 
 
 # ActiveMQ Classic

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsish.app.history import Evidence, judge
+from jmsish.app.history import UNLIMITED, Evidence, judge
 from jmsish.app.policy import DEFAULT_MAX_DELIVERIES, Progress, RetryPolicy
 
 
@@ -48,3 +48,18 @@ def test_crashes_are_the_failures_that_the_listener_cannot_explain(case, crashes
 def test_message_is_dead_lettered_exactly_at_its_limit(case, count, limit, reason):
     assert judge_with(**case, **{count: limit - 1}).dead_letter_reason is None
     assert reason in judge_with(**case, **{count: limit}).dead_letter_reason
+
+
+@pytest.mark.parametrize(
+    ("case", "count", "first"),
+    [
+        ({"own_losses": 99}, "failures", 4),
+        ({}, "returns", 11),
+        ({"limit": 9}, "returns", 5),
+        ({"limit": 49}, "returns", 40),
+        ({"limit": 3}, "failures", 1),
+    ],
+)
+def test_read_ahead_shrinks_only_near_a_limit(case, count, first):
+    limits = [judge_with(**case, **{count: number}).max_held for number in range(first + 5)]
+    assert limits == [UNLIMITED] * first + [64, 16, 4, 1, 1]
