@@ -1,4 +1,22 @@
-"""Judges what has happened to a message before its delivery. This module does no I/O."""
+"""Judges what has happened to a message before its delivery. This module does no I/O.
+
+A message that kills the process raises no exception. Its only trace is the broker's count of failed deliveries, which
+also rises when a connection is lost. Each way in which a delivery can end unfinished counts as follows:
+
+    How the delivery ended                                  Failure  Crash  Return (quorum queues only)
+    a clean stop, or the worker gave the message back       no       no     yes
+    this listener lost its consumer                         yes      no     yes
+    ... after a stall: missed heartbeats during a call      yes      yes    yes
+    any other way, such as with another process             yes      yes    yes
+
+    Count, at the default limits          Judgement
+    each crash                            uses an attempt
+    2 crashes                             a suspect, to be handled alone: see ``isolation``
+    8 crashes, or 30 if in doubt          a dead letter
+    8 stalls, or 8 consumer timeouts      a dead letter
+    4 failures, or 11 returns             the listener holds 64 such messages, and then 16, 4 and 1
+    19 returns                            a dead letter, before the broker deletes it
+"""
 
 from __future__ import annotations
 
@@ -53,11 +71,12 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     failures = evidence.failures
     returns = evidence.returns
     if known is None:
+        known = Progress()
         crashes = max(failures - evidence.own_losses, 0)
         attempts = 0 if evidence.counts_stops else crashes
     else:
-        crashes = known.crashes
-        attempts = known.attempts
+        crashes = known.crashes + known.stalls
+        attempts = max(known.attempts, known.stalls)  # a call that stalled and raised has used its attempt already
 
     # A message that does kill processes soon meets a replacement, which is younger than it and has no such doubt.
     is_doubtful = evidence.counts_stops or evidence.is_younger_than_listener
@@ -68,7 +87,11 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     is_near_deletion = returns >= max_returns or (knows_queue_limit and failures >= policy.max_deliveries)
 
     reason = None
-    if crashes >= max_crashes:
+    if known.timeouts >= policy.max_deliveries:
+        reason = f"handled {known.timeouts} times, but each call outlasted the broker's consumer timeout"
+    elif known.stalls >= policy.max_deliveries or (known.stalls and crashes >= max_crashes):
+        reason = f"the worker missed its heartbeats in {known.stalls} calls; it may block the event loop or the GIL"
+    elif crashes >= max_crashes:
         reason = f"delivered {failures} times without a commit; it may crash the worker"
     elif is_near_deletion:
         reason = f"returned to the queue {returns} times; the broker would soon delete it"

@@ -22,17 +22,18 @@ from jmsish.app.handlers import create_reply
 from jmsish.app.history import FIRST_DELIVERY, Evidence, History, judge
 from jmsish.app.listener_state import ListenerState
 from jmsish.app.log_fields import create_log_fields
-from jmsish.app.policy import Action, Cause, Decision, Failure, Progress, classify_send
+from jmsish.app.policy import Action, Cause, Decision, Failure, Progress, classify_send, summarize_error
 from jmsish.app.returns import count_returns
 from jmsish.app.routing import Listener
 from jmsish.client.connection import ClientConnection
 from jmsish.client.links import MandatoryTopic
+from jmsish.client.redelivery import is_taken_back
 from jmsish.client.vendors import Vendor, vendor_of
 from jmsish.client.vendors.rabbitmq.returns import has_returns
 from jmsish.codec.message.sections import bare_offset
 from jmsish.destination import Destination, Queue
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import JMSError, MessageFormatError
+from jmsish.errors import DeadLetter, JMSError, MessageFormatError
 from jmsish.message import Message
 
 _log = logging.getLogger("jmsish.app")
@@ -60,7 +61,10 @@ class Job:
     """The decision to requeue or dead-letter the message, while it is being carried out."""
     replacement: list[OutgoingMessage] | None = None
     """The dead letter or delayed copy to send for ``removal``, instead of ``sends``."""
+    backoff: float | None = None
+    """The seconds to wait before the next try, if any."""
     is_committed = False
+    has_stalled = False
     backup: OutgoingMessage | None = None
     """A second dead letter in ``replacement``, for a queue, if a topic could drop the first one unnoticed."""
     _reply: OutgoingMessage | None = None
@@ -84,15 +88,35 @@ class Job:
         self._loss_count = state.loss_count
         self.history, known = examine(message, delivery, listener, connection, state)
         self.progress = known or Progress()
-        self.progress.crashes = self.history.crashes
         self.progress.attempts = self.history.attempts
-        if known is not None:
+        if known is None:
+            self.progress.crashes = self.history.crashes
+        else:
             self._key = _identify(message, delivery)
 
-    def remember(self) -> None:
-        """Have the listener keep the progress, in case the message goes back to the broker."""
+    def _recall(self) -> None:
+        """Take over the progress of another delivery. After a reconnect, its call can overlap this delivery."""
+        if self._key is None and (self.message.jms_message_id is not None or self.history is not FIRST_DELIVERY):
+            key = _identify(self.message, self.delivery)
+            if (known := self._state.recall(key, False, self._loss_count)) is not None:
+                known.attempts = max(known.attempts, self.progress.attempts)
+                self.progress = known
+                self._key = key
+
+    def remember(self) -> Progress:
+        """Return the progress, and have the listener keep it in case the message goes back to the broker."""
+        self._recall()
         self._key = _identify(self.message, self.delivery)
         self._state.remember(self._key, self.progress, self._loss_count)
+        return self.progress
+
+    def check_earlier_decision(self) -> bool:
+        """Return whether an earlier delivery was to be dead-lettered, and if so, prepare the dead letter."""
+        if self._state.has_progress:
+            self._recall()
+        if (decision := self.progress.dead_letter) is not None:
+            self._remove(decision)
+        return decision is not None
 
     @property
     def group(self) -> str | None:
@@ -105,8 +129,8 @@ class Job:
         expiration = self.message.jms_expiration
         return (expiration - self._connection.wall_milliseconds()) / 1000 if expiration else math.inf
 
-    def admit(self, retry_queue: Destination | None) -> float:
-        """Restore what a copy says about its original, and return the seconds until the message is due.
+    def admit(self, retry_queue: Destination | None) -> None:
+        """Restore what a copy says about its original, and set ``backoff`` if it has arrived early.
 
         If no handler may see it, this prepares its dead letter.
         """
@@ -126,9 +150,9 @@ class Job:
         elif retry is not None and self._connection.declarer is not None:  # it was addressed to a delay queue
             message.jms_destination = retry_queue
 
-        if progress.removal is not None:
-            self._remove(progress.removal)
-        elif not message.delivery_count:  # see MessageConsumer.include_unreadable
+        if self.check_earlier_decision():
+            return
+        if not message.delivery_count:  # see MessageConsumer.include_unreadable
             self._refuse(MessageFormatError("malformed message; the body is its raw AMQP"))
         elif self.history.dead_letter_reason is not None:
             self._refuse(JMSError(self.history.dead_letter_reason))
@@ -136,8 +160,7 @@ class Job:
             self._refuse(MessageFormatError(f"no listener handles the type {message.jms_type!r}"))
         elif retry is not None and not self.check_expiry():
             due_in = max(retry.due - self._connection.wall_milliseconds(), 0) / 1000
-            return min(due_in, settings.policy.longest_requeue_delay)  # the sender's clock may be wrong
-        return 0.0
+            self.backoff = min(due_in, settings.policy.longest_requeue_delay) or None  # a clock may be wrong
 
     def check_expiry(self) -> bool:
         """Return whether the message has expired, and if so, prepare its dead letter."""
@@ -176,8 +199,17 @@ class Job:
         if context._variables is not None:
             self.variables, context._variables = context._variables, None
 
+    def record_stall(self) -> None:
+        """Record missed heartbeats. If the message comes back, they count as a crash, even if its queue counts none."""
+        self.has_stalled = True
+        self._state.record_stall(self._connection.wall_milliseconds())
+        self.remember().stalls += 1
+
     def record_result(self, context: ListenerContext, result: object) -> None:
         """Take over the sends and the reply of a handler that has succeeded."""
+        if self.delivery.remote_state is not None and is_taken_back(self.delivery):
+            self.remember().timeouts += 1
+            self._state.record_loss(self._connection.wall_milliseconds())  # now, since the close waits for other units
         reply = None if result is None else create_reply(context, result)
         self.sends = context.sent[:]
         self._reply = None
@@ -214,6 +246,8 @@ class Job:
     def record_commit(self, is_confirmed: bool) -> None:
         self.is_committed = True
         if self._key is not None:
+            if (decision := self.progress.dead_letter) is not None:  # its traceback would keep the handler's data alive
+                self.progress.dead_letter = decision._replace(error=DeadLetter(summarize_error(decision.error)))
             self._state.forget(self._key, is_confirmed)
 
     @property
@@ -241,8 +275,10 @@ class Job:
             self._remove(decision)
         elif self.removal is not None and not self.removal.is_final:  # it is still here, so it gets another chance
             self.removal = self.replacement = None
-        self.progress.removal = None
-        self.remember()
+        self.progress.dead_letter = None if decision.action is Action.REQUEUE else self.removal
+        # After retry_after, the message waits for its permit instead, like all others.
+        backs_off = decision.action in (Action.RETRY, Action.PAUSE) and failure.retry_after is None
+        self.backoff = decision.delay if backs_off else None
         return decision
 
     def gives_up_on_send(self, now: float) -> bool:
@@ -317,7 +353,7 @@ def examine(
     known = None
     # Artemis misses some deliveries, so look even without a count. Only an ID then shows that it is the same message.
     if is_redelivered or (state.has_progress and message.jms_message_id is not None):
-        known = state.recall(_identify(message, delivery), is_redelivered)
+        known = state.recall(_identify(message, delivery), is_redelivered, state.loss_count)
     if not is_redelivered and known is None:
         return FIRST_DELIVERY, None
 
@@ -340,6 +376,6 @@ def examine(
 
 def _identify(message: Message, delivery: Delivery) -> Hashable:
     if message.jms_message_id is not None:
-        return message.jms_message_id
+        return message.jms_message_id, message.jms_timestamp  # a sender may reuse the ID for a corrected message
     payload = delivery.payload  # a redelivery leaves the bare message unchanged (AMQP 1.0 Part 3, 3.2)
     return hash(payload[bare_offset(payload) :] if message.delivery_count else payload)

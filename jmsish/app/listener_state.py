@@ -16,6 +16,7 @@ from jmsish.app.policy import Progress
 
 MAX_REMEMBERED = 10_000
 _BATCH_LIMIT_SECONDS = 300.0
+_STALL_MILLISECONDS = 2000  # a loss that is noticed this close to the end of a stall is its result
 
 
 class ListenerState:
@@ -23,6 +24,8 @@ class ListenerState:
 
     def __init__(self, concurrency: int) -> None:
         self.permits = CallPermits(concurrency)
+        self.stalled_at = 0
+        """When the process last missed its heartbeats during a call, in milliseconds since the epoch, or 0."""
         self.has_targets = False
         """Whether the dead-letter and retry queues have been checked and declared."""
         self.subscribed_at: int | None = None
@@ -40,8 +43,16 @@ class ListenerState:
     def record_loss(self, now: int) -> None:
         """Record that a consumer has ended in a way that a broker may count as a failed delivery."""
         with self._lock:
-            self._loss_times.append(now)
+            if not self.stalled_at or now > self.stalled_at + _STALL_MILLISECONDS:
+                self._loss_times.append(now)
             self.loss_count += 1
+
+    def record_stall(self, now: int) -> None:
+        """Record the end of a stall. The losses that it has caused excuse nothing, whichever is noticed first."""
+        with self._lock:
+            self.stalled_at = now
+            while self._loss_times and self._loss_times[-1] >= now - _STALL_MILLISECONDS:
+                self._loss_times.pop()
 
     def count_losses(self, since: int) -> int:
         """Return how many failed deliveries of one message this listener can have caused since a time.
@@ -65,12 +76,12 @@ class ListenerState:
         with self._lock:
             _keep(self._progress, key, (loss_count, progress))
 
-    def recall(self, key: Hashable, is_redelivered: bool) -> Progress | None:
-        """Return the progress of a message that has come back."""
+    def recall(self, key: Hashable, is_redelivered: bool, loss_count: int) -> Progress | None:
+        """Return the progress of another delivery of a message. ``loss_count`` is as for ``remember``."""
         with self._lock:
             entry = self._progress.get(key) or (self._acknowledged.get(key) if is_redelivered else None)
-            # Without a loss since, the message is still in hand or gone, and this is another one with the same key.
-            return entry[1] if entry is not None and entry[0] < self.loss_count else None
+            # Without a loss between the two deliveries, they are different messages with the same key.
+            return entry[1] if entry is not None and entry[0] != loss_count else None
 
     def forget(self, key: Hashable, is_confirmed: bool) -> None:
         """Record that a message is done. If nothing has confirmed its acknowledgement, a loss can bring it back."""

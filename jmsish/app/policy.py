@@ -133,13 +133,18 @@ class Progress:
     attempts = 0
     """The number of failed attempts."""
     crashes = 0
+    """The number of crashes before this listener first saw the message."""
+    stalls = 0
+    """The number of deliveries on which the process missed its heartbeats while the handler ran."""
+    timeouts = 0
+    """The number of successful calls during which the broker took the message back."""
     drops = 0
     """The number of consecutive calls in which the handler lost its database connection."""
     pauses = 0
     paused_at: float | None = None
     """When the current pause began, on the worker's clock."""
-    removal: Decision | None = None
-    """The decision to carry out if the message comes back."""
+    dead_letter: Decision | None = None
+    """The decision to dead-letter the message, which still holds if it comes back."""
 
 
 @dataclass(frozen=True)

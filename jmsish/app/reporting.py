@@ -27,6 +27,8 @@ class Call:
     job: Job
     context: ListenerContext
     started: float
+    seen_at: float
+    """When the worker's own code last ran beside it."""
     is_reported: bool = False
 
 
@@ -105,6 +107,10 @@ class Reporter:
         counters = self._counters[call.job.listener]
         counters.duration_sum += now - call.started
         counters.duration_counts[bisect_left(DURATION_BOUNDS, now - call.started)] += 1
+
+    def on_stall(self, job: Job, seconds: float) -> None:
+        text = "no heartbeat was sent for %.0f s while %s handled %s: do not block the event loop or hold the GIL"
+        job.log(logging.WARNING, text, seconds, job.listener.name, job)
 
     def on_failed_attempt(self, job: Job, error: Exception) -> None:
         self._counters[job.listener].count_failure(job.listener, error)

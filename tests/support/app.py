@@ -114,8 +114,8 @@ def restart_after_crashes(*arguments, **options):
 
 def record_waits(monkeypatch):
     """Return a list that gets an entry whenever a threaded worker has waited before it tries a message again."""
-    waits, wait = [], Unit._wait
-    monkeypatch.setattr(Unit, "_wait", lambda *arguments: waits.append(wait(*arguments)))
+    waits, wait = [], Unit._back_off
+    monkeypatch.setattr(Unit, "_back_off", lambda *arguments: waits.append(wait(*arguments)))
     return waits
 
 

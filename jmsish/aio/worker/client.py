@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -40,6 +41,10 @@ class Client:
         self.vendor = vendor_of(core.profile)
         self.declares = core.declarer is not None
         self.session_limit = core.engine.session_limit
+        # Each side advertises half of its idle timeout (AMQP 1.0 Part 2, 2.4.5), and either can end the connection.
+        remote_milliseconds = core.remote and core.remote.idle_time_out
+        self.max_silence = min((remote_milliseconds or math.inf) / 1000, (core.options.idle_timeout or math.inf) / 2)
+        """The seconds for which the process can stand still without missing a heartbeat."""
 
     def count_own_sessions(self) -> int:
         return len(self.core.engine.sessions) - len(self.core.sessions)

@@ -66,7 +66,6 @@ class UnitSupervisor:
             self._add_source(Subscriber(dispatcher, dispatcher.source, lock, has_peers), dispatcher.flow.concurrency)
             if dispatcher.retry_queue is not None and dispatcher.retry_queue != dispatcher.source.destination:
                 self._add_source(Subscriber(dispatcher, Source(dispatcher.retry_queue), Semaphore(1), False), 1)
-        self._watched = [unit for unit in self.units if _needs_watching(unit.subscriber.dispatcher)]
         self.task = Task(self._run, "jmsish worker")
 
     def _add_source(self, subscriber: Subscriber, units: int) -> None:
@@ -107,7 +106,6 @@ class UnitSupervisor:
         with suppress(RuntimeError):  # without a thread, the retries share the units that they have
             self._start(unit)
             self.units.append(unit)
-            self._watched += [unit] * _needs_watching(subscriber.dispatcher)
 
     def fit_into_session_limit(self, client: Client) -> None:
         """Retire the transacted units for which the broker has no session. Every source keeps one."""
@@ -149,7 +147,7 @@ class UnitSupervisor:
             try:
                 for unit in self.units[:]:
                     self._start(unit)
-                while not await self.stopping.wait(SLOW_HANDLER_SECONDS if self._watched else None):
+                while not await self.stopping.wait(SLOW_HANDLER_SECONDS):
                     self._watch()
             except Exception as error:  # the process is out of threads, for example
                 self._fail(error)
@@ -181,7 +179,7 @@ class UnitSupervisor:
                 await task.join(SLOW_HANDLER_SECONDS)
 
     def _watch(self) -> None:
-        for unit in self._watched:
+        for unit in self.units:
             if finished := unit.watch():
                 try:
                     Task(partial(self._commit_early, unit, finished), f"{unit.name} commit")
@@ -207,9 +205,3 @@ class UnitSupervisor:
             self.has_failed = True
             _log.error("stopping the worker because of %r", error)
         self.stopping.set()
-
-
-def _needs_watching(dispatcher: Dispatcher) -> bool:
-    """Return whether a call can become overdue, wait for the inbox's database, or hold up an automatic batch."""
-    listeners = [listener.settings for listener in dispatcher.listeners.values()]
-    return dispatcher.flow.batch_size == "auto" or any(each.time_limit or each.middleware for each in listeners)

@@ -171,9 +171,10 @@ class Unit:
             self._shared.add_retry_unit(self)
         if self._batch.wants_all_returned(job.history, is_grouped=job.group is not None):
             self._receiver.fetch_returned(job)
-        if seconds := job.admit(self._dispatcher.retry_queue):
+        job.admit(self._dispatcher.retry_queue)
+        if job.backoff is not None:
             self._settle(keep=job)
-            self._wait(job, seconds)
+            self._back_off(job)
 
     def _poll_in_isolation(self) -> Job | None:
         """Ask for one message, which may be a suspect."""
@@ -224,9 +225,9 @@ class Unit:
         except Exception as error:
             if is_sending:
                 job.record_send_error(error)
-            elif job.failure is None:  # it came from before or after the call
+            else:
                 job.record_handler_error(error)
-                self._return_permit(job)
+                self._decide(job)  # at once, because the attempt counts even if the connection is gone
         except BaseException:
             self._jobs.remove(job)  # its handler has ended the worker, so the broker must count this delivery
             raise
@@ -248,16 +249,11 @@ class Unit:
                 self._sleep(until)
                 self._committer.check(job)
             if self._jobs[0] is not job or job.check_expiry():
-                self._return_permit(job)
+                permits.end_call(self, self._now())
                 return False
+        if job.check_earlier_decision():  # the call for which it has waited may have been its own last attempt
+            permits.end_call(self, self._now())
         return True
-
-    def _return_permit(self, job: Job) -> None:
-        now = self._now()
-        outage = None
-        if job.failure is not None and job.failure.retry_after is not None:
-            outage = Outage(now + job.failure.retry_after, summarize_error(job.failure.error))
-        self._state.permits.end_call(self, now, outage)
 
     def _call_handler(self, job: Job) -> bool:
         """Put the handler's sends into the job. Return False if they must wait, because an early commit has failed."""
@@ -269,27 +265,37 @@ class Unit:
         if is_offering:
             self._offer.append(self._early_commit_done)
         context, variables = job.begin_attempt()
-        call = self.reporter.call = Call(job, context, monotonic())
+        now = monotonic()
+        call = self.reporter.call = Call(job, context, started=now, seen_at=now)
         may_send = True
         try:
             result = self._runner.call(job.listener.pipeline, context, variables)
         except Exception as error:
             if context._outcome is None:
-                job.record_handler_error(error)  # now, so that its retry_after applies before the permit is free
                 raise
             result = context._outcome.result
             job.end_attempt(context)  # so that the record has the handler's context variables
             job.log(logging.ERROR, "%s failed after the database had committed %s", job.listener.name, job, error=error)
         finally:
             job.end_attempt(context)
-            self.reporter.on_call_end(call, monotonic())
-            self._return_permit(job)
+            now = monotonic()
+            self.reporter.on_call_end(call, now)
+            self._check_heartbeats(call, now)
             if is_offering and not self._take_offer():
                 self._early_commit_done.wait()
                 self._early_commit_done = Event()
                 may_send = self._jobs[0] is job
         job.record_result(context, result)
+        self._state.permits.end_call(self, self._now())
         return may_send
+
+    def _check_heartbeats(self, call: Call, now: float) -> None:
+        """Notice a stall. Whatever has kept ``watch`` from running has stopped the heartbeats too."""
+        silence = now - call.seen_at - SLOW_HANDLER_SECONDS
+        call.seen_at = now
+        if silence > self._committer.client.max_silence and not call.job.has_stalled:
+            call.job.record_stall()
+            self.reporter.on_stall(call.job, silence)
 
     def _take_offer(self) -> Event | None:
         try:
@@ -321,24 +327,27 @@ class Unit:
         """Work on the oldest message in hand, alone, until it is committed."""
         while not job.is_committed:
             self._committer.check(job)
-            if job.failure is not None and (seconds := self._decide(job)) is not None:
+            if job.failure is not None:  # of a send, which counts only if the consumer has survived
+                self._decide(job)
+            if job.backoff is not None:
                 self._check_wanted()
-                self._wait(job, seconds)
+                self._back_off(job)
             self._attempt(job, careful=True)
             self._commit()
 
-    def _decide(self, job: Job) -> float | None:
-        """Apply the policy to a job's failure. Return the seconds for which to back off, if any."""
+    def _decide(self, job: Job) -> None:
+        """Apply the policy to a job's failure, and only then let the next call begin."""
         assert job.failure is not None
         _, error, retry_after = job.failure
-        attempts = job.progress.attempts
+        attempts = job.remember().attempts
         refusal = None if job.removal is None else error
-        decision = job.decide(self.subscriber.transacted, self._now())
+        now = self._now()
+        decision = job.decide(self.subscriber.transacted, now)
+        outage = None if retry_after is None else Outage(now + retry_after, summarize_error(error))
+        self._state.permits.end_call(self, now, outage)
         if job.progress.attempts > attempts:
             self.reporter.on_failed_attempt(job, error)
         self.reporter.on_decision(job, decision, refusal)
-        # After retry_after, the message waits for its permit instead, like all others.
-        return decision.delay if decision.action in (Action.RETRY, Action.PAUSE) and retry_after is None else None
 
     def _commit(self, requests_next: bool = False) -> None:
         """Commit the messages whose sends have been started, and finish those that succeed."""
@@ -349,7 +358,8 @@ class Unit:
         self._jobs = [job for job in jobs if not job.is_committed]
         for job in jobs:
             if job.is_committed:
-                self.reporter.resume()
+                if self.reporter.problem and not any(each.reported_pause for each in self._jobs):
+                    self.reporter.resume()
                 if (reply := job.reply) is not None:
                     self._committer.send_reply(job, reply)
                 if self._shared.observers and (job.removal is None or job.removal.action is Action.DEAD_LETTER):
@@ -371,9 +381,10 @@ class Unit:
 
     # Waiting
 
-    def _wait(self, job: Job, seconds: float) -> None:
-        """Back off. The loss of the consumer does not end this, since the redelivery would be tried at once."""
-        until = self._now() + seconds
+    def _back_off(self, job: Job) -> None:
+        """Wait for the next try. A lost consumer does not end this, since the redelivery would be tried at once."""
+        until = self._now() + (job.backoff or 0)
+        job.backoff = None
         self._sleep(until, ends_with_consumer=False)  # even for no time, so that other tasks can run
         while self._now() < until:
             self._sleep(until, ends_with_consumer=False)
@@ -439,9 +450,8 @@ class Unit:
                 self._process_next()
         except CommitRefused as refusal:
             refusal.job.record_send_error(refusal.error)
-            if (seconds := self._decide(refusal.job)) is not None:
-                self._wait(refusal.job, seconds)
-            refusal.job.progress.removal = refusal.job.removal  # only the next delivery can be dead-lettered
+            self._decide(refusal.job)
+            self._back_off(refusal.job)
         finally:
             self._is_receiving = False
             self._state.permits.end_call(self, self._now())
@@ -462,6 +472,8 @@ class Unit:
             self.reporter.on_listening(subscriber.source.destination, is_first_time and not subscriber.transacted)
             if is_first_time:
                 self._shared.check_retry_queue(subscriber, client)
+        if self._state.stalled_at:  # as after a crash, the first message may be a suspect
+            self._isolation.doubt(subscriber)
         self._has_subscribed = True
         self.reporter.resume()
         self.started.set()
@@ -511,6 +523,7 @@ class Unit:
         if (call := self.reporter.call) is None:
             return None
         now = monotonic()
+        self._check_heartbeats(call, now)
         self.reporter.check_call(call, now, self._runner.traceback)
         return self._take_offer() if now - call.started > SLOW_HANDLER_SECONDS else None
 

@@ -1,13 +1,17 @@
 """Who is blamed for a delivery count, and what a listener remembers, on the bundled broker."""
 
+import gc
 import threading
+import time
+import weakref
 from contextlib import contextmanager
 
 import pytest
 
 import jmsish
 from jmsish.app.policy import DEFAULT_MAX_DELIVERIES
-from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
+from jmsish.codec.states import RELEASED
+from tests.support.app import TIMEOUT, blocking_api, run_until, take, take_bodies, wait_for
 from tests.support.blame_scenarios import BlameScenarios, Site
 from tests.support.relay import UP
 
@@ -151,7 +155,7 @@ def test_attempts_of_a_message_without_an_id_survive_a_reconnect(site, app):
         producer.disable_message_id = producer.disable_message_timestamp = True
         producer.send("1")
     run_until(worker, dead_lettered=1)
-    assert attempts == [1, 2, 3, 3, 4, 5]
+    assert attempts == [1, 2, 3, 4, 5]
 
 
 def test_attempts_go_on_if_an_acknowledgement_is_lost(quorum, app):
@@ -416,3 +420,95 @@ def test_batch_is_committed_before_a_suspect_in_it_is_handled(site, app):
             jms.send("in", body, priority=9)
     run_until(worker, processed=3)
     assert committed_before["suspect"] == 2
+
+
+# Messages that would otherwise repeat for ever
+
+
+@on_both_kinds
+def test_decision_to_dead_letter_survives_a_reconnect(app, profile):
+    with open_site(profile) as site:
+        worker, calls = app.Worker(site.relay_url), []
+
+        @site.listen(worker)
+        def handle(body: str):
+            calls.append(body)
+            if len(calls) == 1:
+                site.cut_and_wait(worker)
+            raise jmsish.DeadLetter("no such customer")
+
+        site.send("1")
+        run_until(worker, dead_lettered=1)
+        assert "no such customer" in take(site.url, "dead")[0].properties["jmsish_error"]
+    assert calls == ["1"]
+
+
+def test_dead_letter_keeps_neither_its_data_nor_a_corrected_message_from_the_handler(quorum, monkeypatch):
+    monkeypatch.setattr("jmsish.app.job._log.disabled", True)  # pytest would keep the traceback
+    worker, locals_seen = jmsish.Worker(quorum.relay_url), weakref.WeakSet()
+
+    @quorum.listen(worker)
+    def handle(message):
+        locals_seen.add(_local := threading.Event())
+        if message.body == "wrong":
+            raise jmsish.DeadLetter
+        if not message.jms_redelivered:
+            quorum.cut_and_wait(worker)
+
+    with worker, jmsish.JMSTemplate(quorum.url) as jms:
+        jms.send("in", wrong := jmsish.TextMessage("wrong"), message_id="ID:7")
+        wait_for(lambda: not quorum.broker.queue("in").depth and time.time() * 1000 > wrong.jms_timestamp + 1)
+        jms.send("in", "corrected", message_id="ID:7")
+        wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
+        gc.collect()
+        assert (worker.health.processed, len(locals_seen)) == (1, 0)
+
+
+@pytest.mark.slow
+def test_coroutine_that_blocks_until_the_broker_disconnects_is_given_up():
+    with jmsish.EmbeddedBroker(config={"limits": {"idle_timeout": 1}}) as broker, blocking_api("aio") as app:
+        worker = app.Worker(broker.listen().url)
+
+        @worker.listener("in", max_deliveries=2)
+        async def handle(body: str):
+            wait_for(lambda: body == "light" or not broker.queue("in").consumer_count)
+
+        with jmsish.JMSTemplate(broker.url) as jms:
+            jms.send("in", "heavy")
+            jms.send("in", "light")
+        run_until(worker, processed=1, dead_lettered=1)
+        (letter,) = take(broker.url, "in.dead")
+    assert letter.body == "heavy"
+    assert "missed its heartbeats in 2 calls" in letter.properties["jmsish_error"]
+
+
+@pytest.mark.slow
+def test_cut_during_a_long_call_that_lets_heartbeats_pass_is_excused(site, app):
+    worker, attempts = app.Worker(site.relay_url, idle_timeout=3), []
+
+    @site.listen(worker)
+    def handle(message, context):
+        attempts.append(context.attempt)
+        if len(attempts) == 1:
+            wait_for(lambda: worker.health.listeners[0].oldest_running > 1.8)
+            site.cut_and_wait(worker)
+
+    site.send("1")
+    run_until(worker, processed=1)
+    assert attempts == [1, 1]
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+def test_calls_that_outlast_the_consumer_timeout_end_at_max_deliveries(site, app, concurrency):
+    worker, calls = app.Worker(site.url, profile="solace"), []
+
+    @site.listen(worker, max_deliveries=3, concurrency=concurrency)
+    def handle(body: str):
+        calls.append(body)
+        (job,) = [job for unit in worker._supervisor.units for job in unit._jobs]
+        job.delivery.remote_state = RELEASED  # what RabbitMQ 4.3 does
+
+    site.send("1")
+    run_until(worker, dead_lettered=1)
+    assert "outlasted the broker's consumer timeout" in take(site.url, "dead")[0].properties["jmsish_error"]
+    assert len(calls) == 3

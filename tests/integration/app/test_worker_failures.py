@@ -464,7 +464,7 @@ def test_attempts_survive_a_reconnect(app, jms, broker):
 
         jms.send("in", "a")
         run_until(worker, processed=1)
-    assert attempts == [1, 2, 3, 4, 4]  # the broker's own count would give 2
+    assert attempts == [1, 2, 3, 4, 5]  # the broker's own count would give 2
 
 
 def test_copy_that_has_expired_on_its_way_is_not_handled(worker, jms, broker):

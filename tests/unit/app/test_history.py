@@ -26,6 +26,9 @@ def judge_with(limit=DEFAULT_MAX_DELIVERIES, known=None, **evidence):
         ({"failures": 2, "is_private": True}, 2, 2, False),
         ({"failures": 2, "returns": 19}, 2, 2, False),
         ({"failures": 6, "known": {"crashes": 1, "attempts": 3}}, 1, 3, False),
+        ({"known": {"stalls": 2}}, 2, 2, True),
+        ({"known": {"stalls": 2, "attempts": 2}}, 2, 2, True),
+        ({"known": {"timeouts": 2}}, 0, 0, False),
     ],
 )
 def test_crashes_are_the_failures_that_the_listener_cannot_explain(case, crashes, attempts, is_suspect):
@@ -63,3 +66,9 @@ def test_message_is_dead_lettered_exactly_at_its_limit(case, count, limit, reaso
 def test_read_ahead_shrinks_only_near_a_limit(case, count, first):
     limits = [judge_with(**case, **{count: number}).max_held for number in range(first + 5)]
     assert limits == [UNLIMITED] * first + [64, 16, 4, 1, 1]
+
+
+@pytest.mark.parametrize(("count", "reason"), [("stalls", "heartbeats"), ("timeouts", "consumer timeout")])
+def test_what_the_listener_has_seen_itself_is_never_in_doubt(count, reason):
+    assert judge_with(known={count: 7}, is_younger_than_listener=True).dead_letter_reason is None
+    assert reason in judge_with(known={count: 8}, is_younger_than_listener=True).dead_letter_reason
