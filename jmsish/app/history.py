@@ -56,6 +56,8 @@ class History(NamedTuple):
     attempts: int = 0
     returns: int = 0
     is_suspect: bool = False
+    may_await_turn: bool = False
+    """Whether a suspect would lose its place if given back, and can afford to be blamed for another's crash."""
     is_near_deletion: bool = False
     max_held: int = UNLIMITED
     """How many such messages the listener may hold at once, since the next loss counts against them all."""
@@ -99,8 +101,10 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     may_crash = crashes >= max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
     # At the broker's limit it cannot be given back, so it does not wait for other suspects.
     is_suspect = may_crash and returns < max_returns and not evidence.is_private
+    may_await_turn = returns > 0 and crashes < policy.max_deliveries // 2
+
     # Holding only a part of a group can reorder it, so that is put off until a limit is near.
     near = max(policy.max_deliveries - len(_MAX_HELD), 1)
     step = max((returns if knows_queue_limit else failures) - near, returns - (max_returns - _RETURNS_MARGIN))
     max_held = UNLIMITED if step < 0 else _MAX_HELD[min(step, len(_MAX_HELD) - 1)]
-    return History(crashes, attempts, returns, is_suspect, is_near_deletion, max_held, reason)
+    return History(crashes, attempts, returns, is_suspect, may_await_turn, is_near_deletion, max_held, reason)

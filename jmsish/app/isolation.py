@@ -1,9 +1,29 @@
-"""Keeps a worker from holding two suspects at once, since a crash would count against both."""
+"""Lets one suspect at a time run in a worker, since a crash would count against all that it holds. No I/O, no clock.
+
+``history`` decides what is a suspect. A source is *clear*, and its units receive at full speed, or *in doubt*, and they
+ask for one message at a time. They wait in line for the worker's one *turn* to do that. Clear sources never wait.
+
+    Event                                         Method         Result
+    a start, or a reconnect after a stall         doubt          the source is in doubt
+    a unit of such a source wants a message       ask_to_poll    it polls when it has the turn
+    ... and no suspect is known there                            one unit polls without the turn after ``timeout``
+    the poll finds no suspect                     on_no_suspect  the source is clear
+    a suspect arrives, polled for or not          on_suspect     in doubt; its unit takes or keeps the turn
+    ... but another unit has the turn                            in doubt; the unit gives the suspect back
+    ... and giving back would reorder its group                  in doubt; the unit keeps it, without the turn
+    a suspect's handler is to be called           ask_to_call    it is called when its unit has the turn
+    its unit waits, or its call is overdue        offer          after ``timeout``, the turn passes to the next unit
+    it is committed, or its consumer has ended    leave          the turn passes, to another source if one waits
+
+So a handler that is simply slow keeps the turn. ``timeout`` is the worker's.
+"""
 
 from __future__ import annotations
 
+import math
 import threading
 from collections.abc import Hashable
+from dataclasses import dataclass
 from typing import Protocol
 
 
@@ -18,46 +38,114 @@ class Member(Protocol):
         """Have it ask again."""
 
 
+@dataclass
+class _Suspect:
+    name: str
+    first_turn_at: float = math.inf
+
+
 class Isolation:
-    """The sources that may have suspects, and the line for the turn to poll them. The first in line has the turn."""
+    """Applies the table. An ``ask_`` method returns None to go ahead, or the time to ask again unless woken."""
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
         self._lock = threading.RLock()
-        self._doubted: set[Hashable] = set()
+        self._doubted: dict[Hashable, float] = {}
+        """The sources in doubt, and since when each has no known suspect and no poll. Infinite while it has."""
         self._line: dict[Member, float] = {}
+        """The units that want the turn, and since when. The first one has it."""
+        self._suspects: dict[Member, _Suspect] = {}
+
+    @property
+    def _holder(self) -> Member | None:
+        return next(iter(self._line), None)
 
     def doubt(self, source: Hashable) -> None:
-        self._doubted.add(source)
+        self._doubted.setdefault(source, -math.inf)
 
     def is_clear(self, unit: Member) -> bool:
         return unit.subscriber not in self._doubted
 
     def ask_to_poll(self, unit: Member, now: float) -> float | None:
-        """Return None if the unit may go on, and otherwise when it must ask again."""
+        """The unit must not poll if its source has become clear meanwhile."""
         with self._lock:
-            deadline = self._line.setdefault(unit, now) + self._timeout
-            if (holder := next(iter(self._line))) is unit:
+            if self.is_clear(unit):
                 return None
-            if now < deadline:
+            waiting_since = self._line.setdefault(unit, now)
+            deadline = max(waiting_since, self._doubted[unit.subscriber]) + self._timeout
+            if unit is not self._holder and now < deadline:
                 return deadline
-            self.leave(unit)
-            self.leave(holder)  # it delays the others only once
+            self._doubted[unit.subscriber] = math.inf
             return None
 
     def on_no_suspect(self, unit: Member) -> None:
-        self._doubted.discard(unit.subscriber)
-        self.leave(unit)
-
-    def on_suspect(self, unit: Member, now: float) -> bool:
-        """Return whether the unit may keep a suspect that has arrived unasked."""
         with self._lock:
-            self.doubt(unit.subscriber)
-            if not self._line:
-                self._line[unit] = now
-            return unit in self._line
+            self._doubted.pop(unit.subscriber, None)
+            for each in self._list_waiting(unit.subscriber):
+                if each not in self._suspects:
+                    self._leave_line(each)
+                    each.wake()
 
-    def leave(self, unit: Member) -> None:
+    def on_suspect(self, unit: Member, name: str, now: float, must_keep: bool = False) -> bool:
+        """Return whether the unit keeps the suspect."""
         with self._lock:
-            if self._line.pop(unit, None) is not None and self._line:
-                next(iter(self._line)).wake()
+            self._doubted[unit.subscriber] = math.inf
+            self._line.setdefault(unit, now)
+            if unit is self._holder or must_keep:
+                self._suspects[unit] = _Suspect(name)
+            else:
+                self._leave_line(unit)
+            return unit in self._suspects
+
+    def ask_to_call(self, unit: Member, now: float) -> float | None:
+        with self._lock:
+            self._line.setdefault(unit, now)
+            return None if self._begin_turn(unit, now) else math.inf
+
+    def offer(self, unit: Member, now: float) -> float:
+        """Pass on the turn of a suspect that makes no progress, if it is time. Return when to offer it again."""
+        with self._lock:
+            if not self._begin_turn(unit, now):
+                return math.inf
+            # The oldest suspect of the source counts, so that an outage delays the other sources only once.
+            related = (suspect for each, suspect in self._suspects.items() if each.subscriber == unit.subscriber)
+            deadline = min(suspect.first_turn_at for suspect in related) + self._timeout
+            if now < deadline:
+                return deadline
+            self._leave_line(unit)
+            return math.inf
+
+    def leave(self, unit: Member, now: float) -> None:
+        with self._lock:
+            had_suspect = self._suspects.pop(unit, None) is not None
+            if (had_suspect or unit in self._line) and not self.is_clear(unit):
+                self._doubted[unit.subscriber] = now
+            if had_suspect and unit is self._holder:
+                for each in self._list_waiting(unit.subscriber)[1:]:
+                    self._line[each] = self._line.pop(each)
+            self._leave_line(unit)
+
+    def find_blocker(self, unit: Member, now: float) -> str | None:
+        """Name the suspect for which a unit waits, once that has had the turn for ``timeout``."""
+        with self._lock:
+            holder = self._holder
+            if unit is holder or unit not in self._line or holder not in self._suspects:
+                return None
+            suspect = self._suspects[holder]
+            return suspect.name if now >= suspect.first_turn_at + self._timeout else None
+
+    def _begin_turn(self, unit: Member, now: float) -> bool:
+        """Return whether a unit has both a suspect and the turn, and note when that was first so."""
+        if unit is not self._holder or (suspect := self._suspects.get(unit)) is None:
+            return False
+        suspect.first_turn_at = min(suspect.first_turn_at, now)
+        return True
+
+    def _list_waiting(self, source: Hashable) -> list[Member]:
+        return [unit for unit in self._line if unit.subscriber == source]
+
+    def _leave_line(self, unit: Member) -> None:
+        had_turn = unit is self._holder
+        self._line.pop(unit, None)
+        if had_turn and self._holder is not None:
+            self._holder.wake()

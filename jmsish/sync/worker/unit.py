@@ -182,27 +182,25 @@ class Unit:
         while (until := self._isolation.ask_to_poll(self, self._now())) is not None:
             self._sleep(until)
         if self._isolation.is_clear(self):  # another unit has found that out meanwhile
-            self._isolation.leave(self)
             return None
         received = self._receiver.poll()
         job = None if received is None else self._take(*received)
         if job is None or not job.history.is_suspect:
             self._isolation.on_no_suspect(self)
-            return job
-        self._isolate(job, is_polled=True)
-        return None
+        return job
 
-    def _isolate(self, suspect: Job, is_polled: bool = False) -> None:
+    def _isolate(self, suspect: Job) -> None:
         """Resolve a suspect with nothing held beside it, or give it back if another unit has the turn."""
         self._batch.on_trouble(0)
-        if not (is_polled or self._isolation.on_suspect(self, self._now())):
+        must_keep = suspect.history.may_await_turn and suspect.group is not None
+        if not self._isolation.on_suspect(self, str(suspect), self._now(), must_keep):
             self._jobs.remove(suspect)
             self._receiver.return_unread(suspect.delivery)
             return
         self._receiver.return_unread()
         self._admit(suspect)
         self._resolve(suspect)
-        self._isolation.leave(self)
+        self._isolation.leave(self, self._now())
 
     # Attempt
 
@@ -246,13 +244,16 @@ class Unit:
                 if (outage := permits.outage) is not None:
                     self.reporter.on_waiting_for_outage(job, outage.reason)
                     until = min(until, outage.until) if outage.until > now else until
-                self._sleep(until)
+                self._sleep(min(until, self._isolation.offer(self, now)))
                 self._committer.check(job)
             if self._jobs[0] is not job or job.check_expiry():
                 permits.end_call(self, self._now())
                 return False
         if job.check_earlier_decision():  # the call for which it has waited may have been its own last attempt
             permits.end_call(self, self._now())
+        elif job.history.is_suspect:  # it may have passed on the turn while it waited
+            while (ask_at := self._isolation.ask_to_call(self, self._now())) is not None:
+                self._sleep(ask_at)
         return True
 
     def _call_handler(self, job: Job) -> bool:
@@ -377,6 +378,7 @@ class Unit:
 
     def _on_blocked(self, job: Job, error: JMSError) -> bool:
         self.reporter.on_pause(job, error)
+        self._isolation.offer(self, self._now())
         return job.gives_up_on_send(self._now())
 
     # Waiting
@@ -385,9 +387,10 @@ class Unit:
         """Wait for the next try. A lost consumer does not end this, since the redelivery would be tried at once."""
         until = self._now() + (job.backoff or 0)
         job.backoff = None
-        self._sleep(until, ends_with_consumer=False)  # even for no time, so that other tasks can run
-        while self._now() < until:
-            self._sleep(until, ends_with_consumer=False)
+        while True:  # sleep even for no time, so that other tasks can run
+            self._sleep(min(until, self._isolation.offer(self, self._now())), ends_with_consumer=False)
+            if self._now() >= until:
+                break
         self._committer.check(job)
 
     def _sleep(self, until: float, ends_with_consumer: bool = True) -> None:
@@ -455,7 +458,7 @@ class Unit:
         finally:
             self._is_receiving = False
             self._state.permits.end_call(self, self._now())
-            self._isolation.leave(self)
+            self._isolation.leave(self, self._now())
             self._committer.abandon_sends()
             unfinished = [job.delivery for job in self._jobs if not job.is_committed]
             self._jobs = []
@@ -497,7 +500,7 @@ class Unit:
     # For the worker's other threads and tasks
 
     def state(self) -> UnitState:
-        return self.reporter.read_state(self._jobs[:])
+        return self.reporter.read_state(self._jobs[:], self._isolation.find_blocker(self, self._now()))
 
     def read_idle(self) -> Idle | None:
         """Return the unit's wait if only the clock, the broker or another unit can end it, and otherwise None."""
@@ -524,7 +527,8 @@ class Unit:
             return None
         now = monotonic()
         self._check_heartbeats(call, now)
-        self.reporter.check_call(call, now, self._runner.traceback)
+        if self.reporter.check_call(call, now, self._runner.traceback):
+            self._isolation.offer(self, self._now())
         return self._take_offer() if now - call.started > SLOW_HANDLER_SECONDS else None
 
     def commit_early(self, finished: Event) -> None:

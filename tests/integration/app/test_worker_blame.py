@@ -14,6 +14,7 @@ from jmsish.codec.states import RELEASED
 from tests.support.app import TIMEOUT, blocking_api, run_until, take, take_bodies, wait_for
 from tests.support.blame_scenarios import BlameScenarios, Site
 from tests.support.relay import UP
+from tests.support.worker_time import WorkerTime
 
 FLOW = b"\x00\x53\x13"  # the descriptor of a flow frame
 QUEUES = [jmsish.Queue(name) for name in ("in", "out", "dead")]
@@ -512,3 +513,73 @@ def test_calls_that_outlast_the_consumer_timeout_end_at_max_deliveries(site, app
     run_until(worker, dead_lettered=1)
     assert "outlasted the broker's consumer timeout" in take(site.url, "dead")[0].properties["jmsish_error"]
     assert len(calls) == 3
+
+
+# Slow suspects
+
+
+@on_both_kinds
+def test_slow_suspect_holds_up_only_other_suspects_and_health_names_it(app, profile):
+    with open_site(profile) as site, jmsish.JMSTemplate(site.url) as jms:
+        worker, calls, may_end = app.Worker(site.url), [], threading.Event()
+        clock = WorkerTime(worker)
+
+        @site.listen(worker, concurrency=3)
+        def convert(message):
+            calls.append(message.jms_message_id)
+            assert may_end.wait(TIMEOUT)
+
+        def has_served_other_listener():
+            clock.jump_to(clock.now() + 30)
+            return worker.health.processed
+
+        worker.listener("out")(lambda message: None)
+        site.send(*"123")
+        site.fail_deliveries(2, count=3)
+        with worker:
+            wait_for(lambda: calls)
+            assert worker.health
+            jms.send("out", "ordinary")
+            wait_for(has_served_other_listener)
+            assert f"waiting for the suspect message {calls[0]}" in wait_for(lambda: worker.health.problem)
+            assert (len(calls), site.broker.queue("in").acquired, worker.health.alive) == (1, 1, True)
+            may_end.set()
+            wait_for(lambda: worker.health.processed == 4 and worker.health)
+
+
+def test_overdue_suspect_passes_on_its_turn(site, app):
+    worker = app.Worker(site.url)
+    clock = WorkerTime(worker)
+
+    @site.listen(worker, concurrency=2, time_limit=0.01)
+    def handle(body: str):
+        if body == "hung":
+            clock.jump_to(30)
+            wait_for(lambda: worker.health.processed)
+
+    site.send("hung", "good")
+    site.fail_deliveries(2, count=2)
+    run_until(worker, processed=2)
+    assert worker.health.failures == 0
+
+
+@on_both_kinds
+def test_paused_suspects_resume_one_at_a_time(app, profile):
+    with open_site(profile) as site:
+        worker, running = app.Worker(site.url), []
+        clock = WorkerTime(worker)
+
+        @site.listen(worker, concurrency=3)
+        def handle(message):
+            if clock.now() < 100:
+                raise jmsish.DependencyDown(retry_after=100)
+            time.sleep(0.02)  # the time in which another call would start
+            running.append(sum(unit.state().running is not None for unit in worker._supervisor.units))
+
+        site.send(*"123")
+        site.fail_deliveries(2, count=3)
+        with worker:
+            clock.advance(99)
+            assert worker.health.listeners[0].in_flight == 3
+            clock.advance(1)
+    assert running == [1, 1, 1]

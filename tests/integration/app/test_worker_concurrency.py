@@ -12,6 +12,7 @@ from jmsish.codec.message import ReceivedMessage, encode_message
 from jmsish.message import message_from
 from jmsish.message.fields import AMQP_VALUE
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
+from tests.support.worker_time import WorkerTime
 
 
 @pytest.fixture
@@ -292,7 +293,7 @@ def test_messages_that_wait_for_their_group_fit_into_prefetch_bytes(app, broker)
         wait_for(lambda: worker.health.processed == 40)
 
 
-def test_paused_suspect_delays_the_other_listeners_once(broker, monkeypatch):
+def test_paused_suspect_delays_the_other_listeners_once(broker):
     send(broker, "1", queue="payments")
     send(broker, *numbers(20), queue="mail")
     for _ in range(2):  # two lost connections make all of these suspects
@@ -302,20 +303,17 @@ def test_paused_suspect_delays_the_other_listeners_once(broker, monkeypatch):
                 consumer = session.create_consumer(queue)
                 assert all(consumer.receive(TIMEOUT) for _ in range(count))
             session.rollback()
-    waits, acquire = [], jmsish.sync.concurrency.Semaphore.acquire
-    monkeypatch.setattr(
-        "jmsish.sync.concurrency.Semaphore.acquire", lambda self, timeout: acquire(self, timeout) or waits.append(self)
-    )
-    limits = dict.fromkeys(("connect_timeout", "request_timeout", "close_timeout"), TIMEOUT)
-    worker = jmsish.Worker(broker.url, timeout=0.5, **limits)
+    worker = jmsish.Worker(broker.url)
+    clock = WorkerTime(worker)
 
     @worker.listener("payments", pause_on=OSError, backoff=3600)
     def charge(message):
         raise OSError
 
     worker.listener("mail")(lambda message: None)
-    run_until(worker, processed=20, paused=1)
-    assert max(Counter(waits).values(), default=0) <= 1
+    with worker:
+        clock.advance(30)
+        assert (worker.health.processed, worker.health.paused) == (20, 1)
 
 
 def test_message_that_the_queue_would_soon_delete_does_not_wait_for_its_group(app, rabbitmq):
