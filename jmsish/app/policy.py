@@ -11,8 +11,10 @@ Only FAILED and PERMANENT count as an attempt. A crash raises no exception, and 
 
 from __future__ import annotations
 
+import math
 import random
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import Enum, IntEnum, auto
 from typing import NamedTuple
 
@@ -60,10 +62,11 @@ class DependencyDown(Exception):
         *args: The text, as for any exception.
         retry_after: Seconds, or a ``timedelta``, for which the listener starts no call at all in this process, up to
             its ``max_pause``. One message then tries, and the others resume unless that asks for another wait.
+            Listeners with a ``type`` on the same source all wait. Zero or less means an ordinary pause.
 
     Raises:
         TypeError: ``retry_after`` is not a duration.
-        ValueError: ``retry_after`` is negative or not finite.
+        ValueError: ``retry_after`` is not finite.
     """
 
     retry_after: float | None = None
@@ -71,8 +74,11 @@ class DependencyDown(Exception):
 
     def __init__(self, *args: object, retry_after: Duration | None = None) -> None:
         super().__init__(*args)
-        if retry_after is not None:
-            self.retry_after = to_seconds(retry_after, "retry_after")
+        seconds = retry_after.total_seconds() if isinstance(retry_after, timedelta) else retry_after
+        if isinstance(seconds, (int, float)) and -math.inf < seconds < 0:  # a server's date may just have passed
+            seconds = 0
+        if seconds is not None:
+            self.retry_after = to_seconds(seconds, "retry_after")
 
 
 class ConnectionDropped(DependencyDown):
@@ -203,7 +209,7 @@ class RetryPolicy:
         return Failure(Cause.FAILED, error)
 
     def _limit_wait(self, retry_after: object) -> float | None:
-        if not (isinstance(retry_after, (int, float)) and retry_after >= 0):  # a subclass may set anything
+        if not (isinstance(retry_after, (int, float)) and retry_after > 0):  # a subclass may set anything
             return None
         return max(retry_after if self.max_pause is None else min(retry_after, self.max_pause), _MIN_PAUSE_DELAY)
 

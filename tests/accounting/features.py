@@ -17,7 +17,7 @@ FEATURES = {
     "forward": ("new", "message", "properties", "outbox"),
     "output": ("send", "reply"),
     "retry": ("hold", "requeue"),
-    "outage": ("pause_on", "retry_after"),
+    "outage": ("pause_on", "retry_after", "retry_after-past"),
     "batch_size": (1, 5, "auto"),
     "concurrency": (1, 3),
     "prefetch": (None, 0),

@@ -1,6 +1,7 @@
 """The worker's internal clock and its idleness, used as a test harness would."""
 
 import math
+from datetime import timedelta
 
 import pytest
 
@@ -21,6 +22,9 @@ def worker(request, app, broker):
     [
         (KeyError(), {"backoff": 100, "max_backoff": 300}, [0, 100, 300, 600, 900]),
         (jmsish.DependencyDown(), {"max_pause": 15}, [0, 1, 3, 7, 12, 17]),
+        (jmsish.DependencyDown(retry_after=0), {"max_pause": 3}, [0, 1, 3]),
+        (jmsish.DependencyDown(retry_after=-0.3), {"max_pause": 3}, [0, 1, 3]),
+        (jmsish.DependencyDown(retry_after=timedelta(seconds=-1)), {"max_pause": 3}, [0, 1, 3]),
         (jmsish.DependencyDown(retry_after=2000), {}, [0, 2000, 4000]),
     ],
 )

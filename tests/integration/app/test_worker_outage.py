@@ -31,7 +31,7 @@ def test_exception_is_exported_and_checks_its_duration():
     error = pickle.loads(pickle.dumps(jmsish.DependencyDown("429", retry_after=timedelta(minutes=1))))
     assert (str(error), error.retry_after, jmsish.DependencyDown().retry_after) == ("429", 60, None)
     with pytest.raises(ValueError, match="retry_after"):
-        jmsish.DependencyDown(retry_after=-1)
+        jmsish.DependencyDown(retry_after=float("nan"))
     with pytest.raises(TypeError, match="retry_after"):
         jmsish.DependencyDown(retry_after="20")
 
