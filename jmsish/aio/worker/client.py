@@ -46,9 +46,6 @@ class Client:
         self.max_silence = min((remote_milliseconds or math.inf) / 1000, (core.options.idle_timeout or math.inf) / 2)
         """The seconds for which the process can stand still without missing a heartbeat."""
 
-    def count_own_sessions(self) -> int:
-        return len(self.core.engine.sessions) - len(self.core.sessions)
-
     async def declare(self, request: Callable[[Declarer], Procedure[_T]]) -> _T | None:
         """Make a request if the ``declare`` option applies."""
         return await self.run(self.core.declare(request))

@@ -40,11 +40,17 @@ class SharedSender:
 
     def __init__(self, connection: SharedConnection) -> None:
         self.spare_sessions = SessionPool(connection, _SPARE_SESSIONS)
+        self.has_spare_sessions = True
         self._connection = connection
         self._timeout = connection.settings.target.options.send_timeout or connection.settings.timeout
         self._session: Session | None = None
         self._opening = Semaphore(1)
         self._targets: dict[Destination, _SharedProducer] = {}
+
+    def limit_spare_sessions(self, free: int) -> None:
+        """Keep the spare sessions from taking those that listeners need. Call this before the first send."""
+        self.has_spare_sessions = free > 0
+        self.spare_sessions = SessionPool(self._connection, min(max(free, 1), _SPARE_SESSIONS))
 
     async def open(self) -> Session:
         """Return the shared session, or a new one if that has ended."""
@@ -91,7 +97,7 @@ class SharedSender:
     async def _try_on_spare_session(self, target: _SharedProducer, send: OutgoingMessage) -> Future[Any] | None:
         """Make a send on a spare session, and return its outcome. Return None if the shared session must do."""
         # The spare sessions would slow down a worker that keeps meeting new destinations.
-        if send.destination.is_temporary or len(self._targets) > _MAX_PRODUCERS:
+        if send.destination.is_temporary or len(self._targets) > _MAX_PRODUCERS or not self.has_spare_sessions:
             return None
         try:  # a trial is brief, so a spare session that stays in use is waiting for a blocked destination
             spare = await self.spare_sessions.acquire(min(self._timeout, 2 * _TRIAL_SECONDS))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -14,7 +13,7 @@ from jmsish.aio.concurrency import Event, Semaphore, Task
 from jmsish.aio.pool import SharedConnection
 from jmsish.aio.worker.client import Client, close_without_waiting, has_output
 from jmsish.aio.worker.sender import SharedSender
-from jmsish.aio.worker.subscriber import Subscriber
+from jmsish.aio.worker.subscriber import Subscriber, TooFewSessions
 from jmsish.aio.worker.subscription import warn_of_stranded_retries
 from jmsish.aio.worker.unit import SLOW_HANDLER_SECONDS, Observer, Unit
 from jmsish.app.clock import Clock, Idle
@@ -56,7 +55,8 @@ class UnitSupervisor:
         self.units: list[Unit] = []
         self._tasks: list[Task] = []
         self._checks: list[Task] = []
-        self._session_limit_lock = threading.Lock()
+        self._has_checked_sessions = False
+        self._has_durable_source = any(dispatcher.source.durable for dispatcher in dispatchers)
         self._troubles = {dispatcher: Troubles() for dispatcher in dispatchers}
         locks: dict[Source, Semaphore] = {}
         for dispatcher in dispatchers:
@@ -66,6 +66,8 @@ class UnitSupervisor:
             self._add_source(Subscriber(dispatcher, dispatcher.source, lock, has_peers), dispatcher.flow.concurrency)
             if dispatcher.retry_queue is not None and dispatcher.retry_queue != dispatcher.source.destination:
                 self._add_source(Subscriber(dispatcher, Source(dispatcher.retry_queue), Semaphore(1), False), 1)
+        self._subscribers = [unit.subscriber for unit in self.units if unit.index == 0]
+        self._ranks = _rank_units(self._subscribers)
         self.task = Task(self._run, "jmsish worker")
 
     def _add_source(self, subscriber: Subscriber, units: int) -> None:
@@ -86,7 +88,7 @@ class UnitSupervisor:
     def read_idle(self) -> Idle | None:
         """Return until when the worker has nothing to do, or None if it has. With asyncio, call this on the loop."""
         # A unit can wake one that has been read already, so only two equal readings show that all were idle at once.
-        first, second = ([unit.read_idle() for unit in self.units if not unit.is_retired] for _ in range(2))
+        first, second = ([unit.read_idle() for unit in self.units if not unit.is_surplus] for _ in range(2))
         is_busy = self.stopping.is_set() or not all(check.done() for check in self._checks)
         if is_busy or None in first or first != second or has_output(self.connection):
             return None
@@ -107,31 +109,39 @@ class UnitSupervisor:
             self._start(unit)
             self.units.append(unit)
 
-    def fit_into_session_limit(self, client: Client) -> None:
-        """Retire the transacted units for which the broker has no session. Every source keeps one."""
-        if not any(unit.subscriber.transacted for unit in self.units):  # the units of a source share one session anyway
+    def _count_sessions(self, client: Client) -> int:
+        """Return how many sessions the units may use. One stays free for replies and other sends."""
+        needs_control_session = client.declares or self._has_durable_source
+        return client.session_limit - (2 if needs_control_session else 1)
+
+    def has_session(self, unit: Unit, client: Client) -> bool:
+        """Return whether a unit may have a session of its own."""
+        return unit.index == 0 or self._ranks[unit.subscriber, unit.index] < self._count_sessions(client)
+
+    def check_sessions(self, client: Client, transacted: bool) -> None:
+        """Refuse to start if a listener would have no session, and warn if units would."""
+        if self._has_checked_sessions:
             return
-        # The client has sessions of its own, and one must stay free for replies.
-        available = client.session_limit - client.count_own_sessions() - 1
-        with self._session_limit_lock:
-            units = [unit for unit in self.units if not unit.is_retired]
-            units.sort(key=lambda unit: (unit.index > 0, unit.subscriber.reads_retries, unit.index))
-            surplus = [unit for unit in units[max(available, 0) :] if unit.index > 0]
-            for unit in surplus:
-                unit.is_retired = True
-        for unit in surplus:
-            unit.interrupt()
-        if surplus:
-            _log.warning(
-                "the broker's limit is %d sessions, so only %d of %d units of concurrency run: lower the concurrency, "
-                "run several workers, or raise the broker's limit",
-                *(client.session_limit, len(units) - len(surplus), len(units)),
-            )
+        available = self._count_sessions(client)
+        sources = len(self._subscribers)
+        limit = f"the broker's limit is {client.session_limit} sessions"
+        advice = "run several workers, or raise the broker's limit"
+        if transacted and sources == available + 1:  # this works for listeners that never reply
+            _log.warning("%s, which leaves none for replies to temporary queues: %s", limit, advice)
+        elif sources > available:
+            raise TooFewSessions(f"{limit}, which is too few for listeners on {sources} sources: {advice}")
+        elif transacted and len(self.units) > available:
+            text = "%s, so only %d of %d units of concurrency run: lower the concurrency, %s"
+            _log.warning(text, limit, available, len(self.units), advice)
+        self.sender.limit_spare_sessions(available - (len(self._ranks) if transacted else sources))
+        self._has_checked_sessions = True
 
     def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None:
         """Look for retries that no listener reads. Use the background, since a broker in alarm does not answer."""
         dispatcher = subscriber.dispatcher
-        if dispatcher.source.subscription is not None and dispatcher.retry_queue is None:
+        # Unless the client declares queues, looking takes a session, which must not be a unit's or that for replies.
+        can_look = client.declares or self.sender.has_spare_sessions
+        if dispatcher.source.subscription is not None and dispatcher.retry_queue is None and can_look:
             check = partial(warn_of_stranded_retries, client, dispatcher.default_listener)
             with suppress(RuntimeError):
                 self._checks.append(Task(check, "jmsish retry queue check"))
@@ -205,3 +215,10 @@ class UnitSupervisor:
             self.has_failed = True
             _log.error("stopping the worker because of %r", error)
         self.stopping.set()
+
+
+def _rank_units(subscribers: Sequence[Subscriber]) -> dict[tuple[Subscriber, int], int]:
+    """Number all possible units in the order in which they get sessions: one for each source, then in turn."""
+    units = [(each, index) for each in subscribers for index in range(each.dispatcher.flow.concurrency)]
+    units.sort(key=lambda unit: (unit[1] > 0, unit[0].reads_retries, unit[1]))
+    return {unit: rank for rank, unit in enumerate(units)}

@@ -11,7 +11,7 @@ from jmsish.app.routing import Dispatcher, Source
 from jmsish.client.errors import copy_error
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import JMSError, UnsupportedFeatureError
+from jmsish.errors import JMSError, ResourceAllocationError, UnsupportedFeatureError
 from jmsish.modes import AcknowledgeMode
 from jmsish.sync.concurrency import Semaphore
 from jmsish.sync.consumer import MessageConsumer
@@ -21,6 +21,14 @@ from jmsish.sync.worker.receiver import Receiver
 from jmsish.sync.worker.subscription import protect_backlog
 
 _LOCK_POLL_SECONDS = 60.0
+
+
+class TooFewSessions(ResourceAllocationError):
+    """The broker's limit on sessions leaves a listener without any."""
+
+
+class SurplusUnit(Exception):
+    """A unit would need a session of its own, and the broker's limit leaves none."""
 
 
 class Subscriber:
@@ -52,7 +60,7 @@ class Subscriber:
         """Whether the source is a subscription's retry queue."""
         return self.source != self.dispatcher.source
 
-    def open(self, client: Client) -> Receiver:
+    def open(self, client: Client, has_session: bool) -> Receiver:
         """Subscribe one unit, without prefetch. Callers that wait for the first one share its failure."""
         earlier_error = self._error
         while not self._lock.acquire(_LOCK_POLL_SECONDS):
@@ -60,13 +68,15 @@ class Subscriber:
         try:
             if self._error is not None and self._error is not earlier_error:
                 raise copy_error(self._error)
-            receiver = self._open_first_or_join(client)
+            receiver = self._open_first_or_join(client, has_session)
         finally:
             self._lock.release()
         return receiver or self._subscribe(client, is_first=False)
 
-    def _open_first_or_join(self, client: Client) -> Receiver | None:
+    def _open_first_or_join(self, client: Client, has_session: bool) -> Receiver | None:
         """Return None if the unit can subscribe by itself, beside the others."""
+        if self.transacted and not has_session:
+            raise SurplusUnit
         first = self._first
         if self.transacted and first is not None and not first.consumer.is_closed:
             return None
@@ -77,6 +87,9 @@ class Subscriber:
             except JMSError as error:
                 self._error = copy_error(error)
                 raise
+            if self.transacted and not has_session:  # it has only now turned out to need one
+                close_session(first.session)
+                raise SurplusUnit
             if self.transacted or self._flow.concurrency == 1:
                 return first
             self._shared = first.share(count_extra_waiting(self._flow), partial(self._inspect, client))

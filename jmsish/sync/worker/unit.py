@@ -32,13 +32,11 @@ from jmsish.app.job import Job
 from jmsish.app.permits import Outage
 from jmsish.app.policy import Action, summarize_error
 from jmsish.app.reporting import Call, Reporter, Troubles
-from jmsish.codec.conditions import PeerLimitError
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import (
     InvalidSelectorError,
     JMSError,
     JMSSecurityError,
-    ResourceAllocationError,
     UnsupportedFeatureError,
 )
 from jmsish.message import Message
@@ -48,7 +46,7 @@ from jmsish.sync.worker.client import Client
 from jmsish.sync.worker.committer import AcknowledgingCommitter, CommitRefused, Committer, TransactedCommitter
 from jmsish.sync.worker.receiver import Abandoned, Receiver
 from jmsish.sync.worker.sender import SharedSender
-from jmsish.sync.worker.subscriber import Subscriber
+from jmsish.sync.worker.subscriber import Subscriber, SurplusUnit, TooFewSessions
 from jmsish.sync.worker.subscription import BacklogAtRisk
 
 _MIN_RECOVERY_DELAY = 0.1
@@ -59,7 +57,7 @@ SLOW_HANDLER_SECONDS = 0.1
 """How long a handler may run before the finished messages of its automatic batch are committed without it."""
 
 # At startup, these errors mean that the configuration is wrong, so waiting would not help.
-_CONFIGURATION_ERRORS = (JMSSecurityError, InvalidSelectorError, UnsupportedFeatureError, BacklogAtRisk)
+_CONFIGURATION_ERRORS = (JMSSecurityError, InvalidSelectorError, UnsupportedFeatureError, BacklogAtRisk, TooFewSessions)
 
 Observer = Callable[[ListenerContext, Exception | None], Any]
 
@@ -84,7 +82,9 @@ class Shared(Protocol):
 
     def add_retry_unit(self, previous: Unit) -> None: ...
 
-    def fit_into_session_limit(self, client: Client) -> None: ...
+    def has_session(self, unit: Unit, client: Client) -> bool: ...
+
+    def check_sessions(self, client: Client, transacted: bool) -> None: ...
 
     def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None: ...
 
@@ -104,9 +104,10 @@ class Unit:
         self.name = f"jmsish {dispatcher.default_listener.name} {'retry ' * subscriber.reads_retries}{index}"
         self.reporter = Reporter(dispatcher, troubles, shared.timeout)
         self.started = Event()  # the first attempt to subscribe has ended
-        self.is_retired = False
+        self.is_surplus = False
         self.close_timed_out = False
         self._shared = shared
+        self._is_stopping = shared.stopping.is_set
         self._now = shared.clock.now
         self._isolation = shared.isolation
         self._dispatcher = dispatcher
@@ -131,7 +132,7 @@ class Unit:
 
     def _process_next(self) -> None:
         job = self._receive() if self._isolation.is_clear(self) else self._poll_in_isolation()
-        if job is None or self._is_ending():  # at a stop, it may be one that another unit has just released
+        if job is None or self._is_stopping():  # at a stop, it may be one that another unit has just released
             return
         batch = self._batch
         receiver = self._receiver
@@ -142,7 +143,7 @@ class Unit:
                 self._admit(job)
             is_sent = self._attempt(job, careful=False)
             has_trouble = bool(not is_sent or job.progress.attempts or job.removal)
-            is_last = has_trouble or batch.is_full(monotonic()) or self._is_ending()
+            is_last = has_trouble or batch.is_full(monotonic()) or self._is_stopping()
             if is_last or (received := receiver.receive_arrived()) is None:
                 self._settle_batch(job, is_sent, has_trouble)
                 return
@@ -154,7 +155,7 @@ class Unit:
 
     def _receive(self) -> Job | None:
         self._is_receiving = True  # set before the check, so that interrupt() cannot miss this receive
-        received = None if self._is_ending() else self._receiver.receive()
+        received = None if self._is_stopping() else self._receiver.receive()
         self._is_receiving = False
         return None if received is None else self._take(*received)
 
@@ -311,7 +312,7 @@ class Unit:
         receiver = self._receiver
         filled_at = monotonic()
         asks_on_demand = batch.yields_to_others and not receiver.prefetch and self._isolation.is_clear(self)
-        self._settle(requests_next=asks_on_demand and is_sent and not self._is_ending())
+        self._settle(requests_next=asks_on_demand and is_sent and not self._is_stopping())
         if has_trouble:
             batch.on_trouble(receiver.prefetch)
         is_grouped = batch.yields_to_others and last.group is not None
@@ -404,11 +405,8 @@ class Unit:
         self._check_wanted(ends_with_consumer)
 
     def _check_wanted(self, needs_consumer: bool = True) -> None:
-        if self._is_ending() or (needs_consumer and self._receiver.has_ended):
+        if self._is_stopping() or (needs_consumer and self._receiver.has_ended):
             raise Abandoned
-
-    def _is_ending(self) -> bool:
-        return self._shared.stopping.is_set() or self.is_retired
 
     # Subscribing
 
@@ -417,15 +415,18 @@ class Unit:
         self._runner = HandlerRunner([each.pipeline for each in self._dispatcher.listeners.values()], self.name)
         delay = _MIN_RECOVERY_DELAY
         with closing(self._runner):
-            while not self._is_ending():
+            while not self._is_stopping():
                 try:
                     self._consume()
                 except Abandoned:
                     pass
+                except SurplusUnit:
+                    self.is_surplus = True
+                    break
                 except JMSError as error:
                     if isinstance(error, _CONFIGURATION_ERRORS) and not self._has_subscribed:
                         raise
-                    if self._is_ending():
+                    if self._is_stopping():
                         break
                     delay = min(2 * delay, _MAX_RECOVERY_DELAY) if self.reporter.problem else _MIN_RECOVERY_DELAY
                     self.reporter.on_consumer_error(self.subscriber.source.destination, error)
@@ -436,12 +437,7 @@ class Unit:
     def _consume(self) -> None:
         shared = self._shared
         client = Client(shared.connection.get())
-        try:
-            receiver = self._receiver = self.subscriber.open(client)
-        except ResourceAllocationError as error:
-            if isinstance(error.__cause__, PeerLimitError):
-                shared.fit_into_session_limit(client)
-            raise
+        receiver = self._receiver = self.subscriber.open(client, shared.has_session(self, client))
         transacted = self.subscriber.transacted
         timeout = client.options.send_timeout or shared.timeout
         kind = TransactedCommitter if transacted else AcknowledgingCommitter
@@ -449,7 +445,7 @@ class Unit:
         self._batch = BatchSizer(self._dispatcher.flow, self._state, transacted, client.profile.default_prefetch)
         try:
             self._prepare(client)
-            while not self._is_ending():
+            while not self._is_stopping():
                 self._process_next()
         except CommitRefused as refusal:
             refusal.job.record_send_error(refusal.error)
@@ -468,8 +464,6 @@ class Unit:
         subscriber = self.subscriber
         is_first_time = not self._has_subscribed
         if is_first_time:
-            if not subscriber.transacted:
-                self._shared.sender.open()  # without it, no message could even be dead-lettered
             self._prepare_targets(client)
         if self.index == 0 and not subscriber.reads_retries:
             self.reporter.on_listening(subscriber.source.destination, is_first_time and not subscriber.transacted)
@@ -482,12 +476,15 @@ class Unit:
         self.started.set()
 
     def _prepare_targets(self, client: Client) -> None:
-        """Check and declare where failed messages go. No unit of the listener handles a message before that."""
+        """Check the sessions, and where failed messages go. No unit of the listener handles a message before that."""
         listeners = self._dispatcher.listeners.values()
         while not self._shared.preparation_lock.acquire(_CHECK_SECONDS):
             self._check_wanted()
         try:
             if not self._state.has_targets:
+                self._shared.check_sessions(client, self.subscriber.transacted)
+                if not self.subscriber.transacted:
+                    self._shared.sender.open()  # without it, no message could even be dead-lettered
                 if (queue := self._dispatcher.retry_queue) is not None:
                     delays = [delay for listener in listeners for delay in listener.policy.requeue_delays]
                     self._committer.check_requeue(queue, delays)

@@ -330,3 +330,34 @@ def test_message_that_the_queue_would_soon_delete_does_not_wait_for_its_group(ap
         producer.send(message_from(ReceivedMessage(payload)))
     run_until(worker, paused=1, dead_lettered=1)
     assert take_bodies(rabbitmq.url, "in.dead") == ["a2"]
+
+
+def listen_on_queues(worker, broker, count):
+    for name in numbers(count):
+        worker.listener(name, concurrency=2)(lambda message, context: context.send(f"out.{message.body}", "x"))
+        send(broker, name, queue=name)
+
+
+@pytest.mark.parametrize("broker", [{"limits": {"max_sessions": 6}}], indirect=True)
+@pytest.mark.parametrize(("profile", "most"), [("jmsish", 6), ("solace", 5)], ids=["transacted", "acknowledging"])
+class TestSessionLimit:
+    def test_every_listener_that_fits_runs(self, app, broker, profile, most):
+        worker = app.Worker(broker.url, profile=profile)
+        listen_on_queues(worker, broker, most)
+        with worker:
+            wait_for(lambda: worker.health.processed == most)
+            assert worker.health
+
+    def test_one_more_is_refused_before_any_call(self, app, broker, profile, most):
+        worker = app.Worker(broker.url, profile=profile)
+        listen_on_queues(worker, broker, most + 1)
+        with pytest.raises(jmsish.ResourceAllocationError, match="limit is 6 sessions.*run several workers"):
+            worker.start()
+        assert worker.health.processed == 0
+
+    def test_subscription_leaves_a_session_for_replies(self, app, broker, jms, profile, most):
+        worker = app.Worker(broker.url, profile=profile)
+        listener = worker.listener("topic://prices", subscription="s", durable=True, shared=True, concurrency=most)
+        listener(lambda message: "7")
+        with worker:
+            assert jms.request("topic://prices", "lamp").body == "7"
