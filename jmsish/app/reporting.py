@@ -36,6 +36,9 @@ class Troubles:
     """What troubles each unit of a listener at present, so that a common cause is reported once."""
 
     def __init__(self) -> None:
+        self.isolated: set[Destination] = set()
+        """The sources whose isolation has been reported."""
+        self._reported_losses = 0
         self._lock = threading.Lock()
         self._causes: dict[Reporter, object] = {}
 
@@ -47,14 +50,22 @@ class Troubles:
             self._causes[unit] = cause
             return is_first
 
+    def record_losses(self, count: int) -> bool:
+        """Return whether consumers have been lost since the last call. A busy unit notices a loss much later."""
+        with self._lock:
+            is_new = count > self._reported_losses
+            self._reported_losses = count
+            return is_new
+
 
 class Reporter:
     """Reports for one unit. ``timeout`` is the worker's."""
 
-    def __init__(self, dispatcher: Dispatcher, troubles: Troubles, timeout: float) -> None:
+    def __init__(self, dispatcher: Dispatcher, source: Destination, troubles: Troubles, timeout: float) -> None:
         self.problem: str | None = "connecting"
         self.call: Call | None = None
         self._counters = {listener: Counters() for listener in dispatcher.listeners.values()}
+        self._source = source
         self._troubles = troubles
         self._timeout = timeout
 
@@ -87,20 +98,37 @@ class Reporter:
             job.log(logging.ERROR, "%s is overdue on %s", job.listener.name, job, error=error)
         return silence is not None or call.is_reported
 
-    def on_listening(self, destination: Destination, warns_of_duplicates: bool) -> None:
-        _log.info("%s is listening on %s", ", ".join(listener.name for listener in self._counters), destination)
+    def on_listening(self, warns_of_duplicates: bool) -> None:
+        _log.info("%s is listening on %s", ", ".join(listener.name for listener in self._counters), self._source)
         if warns_of_duplicates and not all(listener.has_inbox for listener in self._counters):
             _log.warning(
                 "the broker has no transactions, so processing of %s is at-least-once: "
                 "a failure between a send and the acknowledgement duplicates the send",
-                destination,
+                self._source,
             )
 
-    def on_consumer_error(self, destination: Destination, error: Exception) -> None:
-        problem = f"cannot consume from {destination}: {error}"
-        if problem != self.problem:
+    def on_consumer_error(self, error: Exception, loss_count: int | None) -> None:
+        """Report a failure once for all units. ``loss_count`` is the listener's, if this unit has lost its consumer."""
+        problem = f"cannot consume from {self._source}: {error}"
+        is_new = self._troubles.record(self, str(error)) and problem != self.problem
+        if loss_count is not None:  # its text depends on what the unit was doing
+            is_new = self._troubles.record_losses(loss_count)
+        if is_new:
             _log.warning("will retry: %s", problem)
         self.problem = problem
+
+    def on_suspect_call(self, job: Job) -> None:
+        if self._source not in self._troubles.isolated:
+            self._troubles.isolated.add(self._source)
+            _log.warning("isolation begins on %s: its suspects are handled one at a time", self._source)
+        if job.context is None:  # once for each delivery
+            text = "%s is a suspect after %d crashes; calling %s for it alone"
+            job.log(logging.WARNING, text, job, job.history.crashes, job.listener.name)
+
+    def on_no_suspect(self) -> None:
+        if self._source in self._troubles.isolated:
+            self._troubles.isolated.discard(self._source)
+            _log.info("isolation ends on %s", self._source)
 
     def on_call_end(self, call: Call, now: float) -> None:
         self.call = None
@@ -120,9 +148,13 @@ class Reporter:
     def on_decision(self, job: Job, decision: Decision, refusal: Exception | None) -> None:
         """Report a pause or a retry. ``refusal`` is set if it follows a refused dead letter or delayed copy."""
         if decision.action is Action.PAUSE:
+            is_new = job.reported_pause is None
             self.on_pause(job, decision.error, is_dead_letter=refusal is not None)
+            if job.backoff is None:
+                text = "%s starts no call for %g s, because of retry_after"
+                job.log(logging.WARNING if is_new else logging.DEBUG, text, job.listener.name, decision.delay)
         elif decision.action is Action.RETRY:
-            job.reported_pause = None
+            _end_pause(job)
             self.resume()
             self._counters[job.listener].retried += 1
             if refusal is not None:
@@ -150,6 +182,7 @@ class Reporter:
             self._troubles.record(self, None)
 
     def on_finished(self, job: Job) -> None:
+        _end_pause(job)
         counters = self._counters[job.listener]
         if job.removal is None:
             counters.skipped += job.is_repeat
@@ -164,3 +197,9 @@ class Reporter:
 
 def _describe_pause(job: Job) -> str:
     return f"{job.listener.name} is paused on {job}"
+
+
+def _end_pause(job: Job) -> None:
+    if job.reported_pause is not None:
+        job.reported_pause = None
+        job.log(logging.INFO, "the pause of %s has ended", job)

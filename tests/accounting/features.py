@@ -34,7 +34,7 @@ FEATURES = {
     "full": (None, "reject", "block"),
     "faults": (None, "restarts", "cuts", "failover"),
     "storm": (False, True),
-    "incident": (None, "deployments", "starvation", "failing_offline", "session_limit"),
+    "incident": (None, "deployments", "starvation", "failing_offline", "session_limit", "slow_suspects"),
 }
 
 # Each entry lists the values that cannot be combined with one choice.

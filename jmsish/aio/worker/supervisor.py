@@ -105,6 +105,7 @@ class UnitSupervisor:
         """Start another unit for a retry queue. These come on demand, since each may cost a thread and a session."""
         subscriber = previous.subscriber
         unit = Unit(self, subscriber, previous.index + 1, self._troubles[subscriber.dispatcher])
+        unit.reporter.resume()  # the listener works meanwhile, so its connecting is no problem
         with suppress(RuntimeError):  # without a thread, the retries share the units that they have
             self._start(unit)
             self.units.append(unit)

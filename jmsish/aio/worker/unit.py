@@ -101,7 +101,7 @@ class Unit:
         self.subscriber = subscriber
         self.index = index
         self.name = f"jmsish {dispatcher.default_listener.name} {'retry ' * subscriber.reads_retries}{index}"
-        self.reporter = Reporter(dispatcher, troubles, shared.timeout)
+        self.reporter = Reporter(dispatcher, subscriber.source.destination, troubles, shared.timeout)
         self.started = Event()  # the first attempt to subscribe has ended
         self.is_surplus = False
         self.close_timed_out = False
@@ -118,6 +118,7 @@ class Unit:
         )
         self._adds_retry_unit = subscriber.reads_retries and index + 1 < dispatcher.flow.concurrency
         self._has_subscribed = False
+        self._has_lost_consumer = False
         self._is_receiving = False
         self._jobs: list[Job] = []  # in hand, oldest first
         self._wakeup = Event()
@@ -186,6 +187,7 @@ class Unit:
         received = await self._receiver.poll()
         job = None if received is None else self._take(*received)
         if job is None or not job.history.is_suspect:
+            self.reporter.on_no_suspect()
             self._isolation.on_no_suspect(self)
         return job
 
@@ -254,6 +256,7 @@ class Unit:
         elif job.history.is_suspect:  # it may have passed on the turn while it waited
             while (ask_at := self._isolation.ask_to_call(self, self._now())) is not None:
                 await self._sleep(ask_at)
+            self.reporter.on_suspect_call(job)
         return True
 
     async def _call_handler(self, job: Job) -> bool:
@@ -428,13 +431,14 @@ class Unit:
                     if self._is_stopping():
                         break
                     delay = min(2 * delay, _MAX_RECOVERY_DELAY) if self.reporter.problem else _MIN_RECOVERY_DELAY
-                    self.reporter.on_consumer_error(self.subscriber.source.destination, error)
+                    self.reporter.on_consumer_error(error, self._state.loss_count if self._has_lost_consumer else None)
                     self.started.set()
                     await self._shared.stopping.wait(delay)
         self.reporter.resume()
 
     async def _consume(self) -> None:
         shared = self._shared
+        self._has_lost_consumer = False
         client = Client(await shared.connection.get())
         receiver = self._receiver = await self.subscriber.open(client, shared.has_session(self, client))
         transacted = self.subscriber.transacted
@@ -451,6 +455,7 @@ class Unit:
             self._decide(refusal.job)
             await self._back_off(refusal.job)
         finally:
+            self._has_lost_consumer = receiver.consumer.is_closed
             self._is_receiving = False
             self._state.permits.end_call(self, self._now())
             self._isolation.leave(self, self._now())
@@ -465,7 +470,7 @@ class Unit:
         if is_first_time:
             await self._prepare_targets(client)
         if self.index == 0 and not subscriber.reads_retries:
-            self.reporter.on_listening(subscriber.source.destination, is_first_time and not subscriber.transacted)
+            self.reporter.on_listening(is_first_time and not subscriber.transacted)
             if is_first_time:
                 self._shared.check_retry_queue(subscriber, client)
         if self._state.stalled_at:  # as after a crash, the first message may be a suspect

@@ -1,6 +1,8 @@
 """Who is blamed for a delivery count, and what a listener remembers, on the bundled broker."""
 
 import gc
+import logging
+import re
 import threading
 import time
 import weakref
@@ -312,6 +314,7 @@ def test_retries_of_a_subscription_use_its_concurrency(app, profile):
         @worker.listener("topic://orders", concurrency=4, retry="requeue", **SUBSCRIPTION)
         def handle(message, context):
             assert context.attempt == 2
+            assert worker.health, "a unit that is being added is no problem"
             together.wait(TIMEOUT)
 
         with worker:
@@ -583,3 +586,48 @@ def test_paused_suspects_resume_one_at_a_time(app, profile):
             assert worker.health.listeners[0].in_flight == 3
             clock.advance(1)
     assert running == [1, 1, 1]
+
+
+# The log
+
+
+def test_log_follows_a_suspect_through_its_isolation_and_pause(site, app, caplog):
+    caplog.set_level(logging.INFO, "jmsish.app")
+    worker, logs_at_call = app.Worker(site.url), []
+    clock = WorkerTime(worker)
+
+    @site.listen(worker, concurrency=3)
+    def handle(message):
+        logs_at_call.append((message.jms_message_id, caplog.text))
+        if not clock.now():
+            raise jmsish.DependencyDown(retry_after=20)
+
+    site.send("1")
+    site.fail_deliveries(2)
+    with worker:
+        clock.advance(20)
+    assert all(message_id in log for message_id, log in logs_at_call)
+    story = [
+        "isolation begins",
+        "suspect after 2 crashes",
+        "is paused",
+        "no call for 20 s",
+        "has ended",
+        "isolation ends",
+    ]
+    assert re.findall("|".join(story), caplog.text) == story
+
+
+@on_both_kinds
+def test_lost_connection_is_reported_once_for_each_listener(app, profile, caplog):
+    with open_site(profile) as site:
+        worker = app.Worker(site.relay_url)
+        clock = WorkerTime(worker)
+        for queue in ("in", "out"):
+            worker.listener(queue, concurrency=5)(lambda message: None)
+        with worker:
+            for _ in range(2):
+                clock.wait_until_idle()
+                site.cut_and_wait(worker)
+            clock.wait_until_idle()
+    assert sorted(re.findall(r"cannot consume from queue://(\w+)", caplog.text)) == ["in", "in", "out", "out"]
