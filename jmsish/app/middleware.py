@@ -33,8 +33,6 @@ class Pipeline:
 
     def __init__(self, handler: Handler, middleware: Sequence[Middleware]) -> None:
         self.handler = handler
-        if handler.is_async:  # jmsish's own middleware has a form for each kind of handler
-            middleware = [getattr(each, "asynchronous", each) for each in middleware]
         plain = next((index for index, each in enumerate(middleware) if not is_async(each)), len(middleware))
         self.async_middleware = tuple(middleware[:plain])
         if plain < len(middleware) and (handler.is_async or any(map(is_async, middleware[plain:]))):

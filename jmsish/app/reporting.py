@@ -100,7 +100,7 @@ class Reporter:
 
     def on_listening(self, warns_of_duplicates: bool) -> None:
         _log.info("%s is listening on %s", ", ".join(listener.name for listener in self._counters), self._source)
-        if warns_of_duplicates and not all(listener.has_inbox for listener in self._counters):
+        if warns_of_duplicates and not all(listener.inboxes for listener in self._counters):
             _log.warning(
                 "the broker has no transactions, so processing of %s is at-least-once: "
                 "a failure between a send and the acknowledgement duplicates the send",

@@ -11,7 +11,7 @@ from jmsish._api.arguments import check_integer
 from jmsish.app.context import ListenerFacts
 from jmsish.app.handlers import Handler
 from jmsish.app.listener_state import ListenerState
-from jmsish.app.middleware import Middleware, Pipeline
+from jmsish.app.middleware import InboxMiddleware, Middleware, Pipeline
 from jmsish.app.policy import RetryPolicy
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message
@@ -115,19 +115,7 @@ class Listener:
         self.settings = settings
         self.policy = settings.policy
         self.pipeline = Pipeline(handler, settings.middleware)
-
-    @property
-    def has_inbox(self) -> bool:
-        return any(getattr(each, "_is_inbox", False) for each in self.settings.middleware)
-
-    def announce_start(self) -> None:
-        """Let jmsish's own middleware check the listener's settings."""
-        for each in self.settings.middleware:
-            if (on_start := getattr(each, "_on_start", None)) is not None:
-                on_start(self.facts)
-
-
-Route = Listener  # the name that dead_letters imports
+        self.inboxes = [each for each in settings.middleware if isinstance(each, InboxMiddleware)]
 
 
 @dataclass(eq=False)

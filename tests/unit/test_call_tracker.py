@@ -93,3 +93,13 @@ def test_dead_letter_for_a_memory_error_outside_the_handler_stops_a_used_process
         assert not signals.received
         tracker.observe(create_context(), MemoryError())
         assert signals.received
+
+
+def test_dead_letter_from_a_caught_memory_error_costs_no_process(tracker):
+    tracker.observe(create_context(), None)
+    error = jmsish.DeadLetter("the image is too large")
+    error.__cause__ = MemoryError()
+    with StopSignals() as signals:
+        assert fail(tracker, create_context(), error) is jmsish.DeadLetter
+        tracker.observe(create_context(), error)
+    assert not signals.received

@@ -61,7 +61,8 @@ class UnitSupervisor:
         locks: dict[Source, Semaphore] = {}
         for dispatcher in dispatchers:
             for listener in dispatcher.listeners.values():
-                listener.announce_start()
+                for inbox in listener.inboxes:
+                    inbox._on_start(listener.facts)
             lock = locks.setdefault(dispatcher.source, Semaphore(1))
             self._add_source(Subscriber(dispatcher, dispatcher.source, lock, has_peers), dispatcher.flow.concurrency)
             if dispatcher.retry_queue is not None and dispatcher.retry_queue != dispatcher.source.destination:

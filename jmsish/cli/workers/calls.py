@@ -18,6 +18,7 @@ from jmsish.app.signals import request_stop
 from jmsish.cli.output import mask_secrets
 from jmsish.cli.workers.reports import Activity, Call
 from jmsish.destination import Destination
+from jmsish.errors import DeadLetter
 
 _LONGEST_LIMIT, _CHANGES, _HAS_COMMITTED = map(Activity._fields.index, ("longest_limit", "changes", "has_committed"))
 _MAX_CAUSES = 100
@@ -123,7 +124,7 @@ def _is_memory_error(error: BaseException) -> bool:
     for _, each in zip(range(_MAX_CAUSES), errors, strict=False):  # causes can form a cycle
         if isinstance(each, MemoryError):
             return True
-        if isinstance(each, BaseException):
+        if isinstance(each, BaseException) and not isinstance(each, DeadLetter):  # the handler has dealt with that
             members = getattr(each, "exceptions", ())
             errors += [each.__cause__, *(members if isinstance(members, tuple) else ())]
     return False

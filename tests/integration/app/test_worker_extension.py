@@ -221,3 +221,20 @@ def test_observer_sees_commits_and_dead_letters(worker, broker, caplog):
     assert caplog.text.count("an observer failed") == 2
     [listener] = worker.health.listeners
     assert (listener.retried, listener.errors, sum(listener.duration_counts)) == (1, {"ValueError": 2}, 3)
+
+
+def test_private_methods_of_middleware_are_left_alone(worker, jms):
+    class Timer:
+        starts = 0
+
+        def _on_start(self):
+            self.starts += 1
+
+        def __call__(self, context, call_next):
+            self._on_start()
+            return call_next()
+
+    worker.listener("in", middleware=[timer := Timer()])(lambda message: None)
+    jms.send("in", "1")
+    run_until(worker, processed=1)
+    assert timer.starts == 1
