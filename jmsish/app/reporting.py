@@ -15,6 +15,7 @@ from jmsish.app.health import DURATION_BOUNDS, Counters, UnitState
 from jmsish.app.job import Job
 from jmsish.app.policy import Action, Decision, summarize_error
 from jmsish.app.routing import Dispatcher
+from jmsish.client.vendors import Vendor
 from jmsish.destination import Destination
 
 _log = logging.getLogger("jmsish.app")
@@ -98,14 +99,16 @@ class Reporter:
             job.log(logging.ERROR, "%s is overdue on %s", job.listener.name, job, error=error)
         return silence is not None or call.is_reported
 
-    def on_listening(self, warns_of_duplicates: bool) -> None:
+    def on_listening(self) -> None:
         _log.info("%s is listening on %s", ", ".join(listener.name for listener in self._counters), self._source)
-        if warns_of_duplicates and not all(listener.inboxes for listener in self._counters):
-            _log.warning(
-                "the broker has no transactions, so processing of %s is at-least-once: "
-                "a failure between a send and the acknowledgement duplicates the send",
-                self._source,
-            )
+
+    def warn_of_duplicates(self, vendor: Vendor) -> None:
+        reason = "the broker has no transactions, so"
+        if not vendor.has_concurrent_transacted_units:
+            reason = "the broker ignores message groups, so a concurrency above 1 cannot use transactions, and"
+        if not all(listener.inboxes for listener in self._counters):
+            risk = "a failure between a send and the acknowledgement duplicates the send"
+            _log.warning("%s processing of %s is at-least-once: %s", reason, self._source, risk)
 
     def on_consumer_error(self, error: Exception, loss_count: int | None) -> None:
         """Report a failure once for all units. ``loss_count`` is the listener's, if this unit has lost its consumer."""

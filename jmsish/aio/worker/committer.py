@@ -280,7 +280,8 @@ class TransactedCommitter(Committer):
         except TransactionRolledBackError as error:
             if self._held.holds(jobs[0].delivery):
                 return error
-            if not self._held.has_link(jobs[0].delivery):
+            # A lost transaction has the loss as its cause. A refusal has none, though qpidd then disconnects too.
+            if error.__cause__ is not None and not self._held.has_link(jobs[0].delivery):
                 raise
             # The broker has refused the commit and taken the messages back, so the same one must not follow.
             if len(jobs) == 1:

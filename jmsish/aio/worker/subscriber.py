@@ -130,6 +130,8 @@ class Subscriber:
 
     async def _create_session(self, client: Client) -> Session:
         """Create a session, which is transacted if the broker can do that."""
+        if self._flow.concurrency > 1 and not (self.transacted or client.vendor.has_concurrent_transacted_units):
+            return await client.connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL)
         try:
             session = await client.connection.create_session(transacted=True)
         except UnsupportedFeatureError:

@@ -466,12 +466,11 @@ class Unit:
 
     async def _prepare(self, client: Client) -> None:
         subscriber = self.subscriber
-        is_first_time = not self._has_subscribed
-        if is_first_time:
+        if not self._has_subscribed:
             await self._prepare_targets(client)
         if self.index == 0 and not subscriber.reads_retries:
-            self.reporter.on_listening(is_first_time and not subscriber.transacted)
-            if is_first_time:
+            self.reporter.on_listening()
+            if not self._has_subscribed:
                 self._shared.check_retry_queue(subscriber, client)
         if self._state.stalled_at:  # as after a crash, the first message may be a suspect
             self._isolation.doubt(subscriber)
@@ -489,6 +488,7 @@ class Unit:
                 self._shared.check_sessions(client, self.subscriber.transacted)
                 if not self.subscriber.transacted:
                     await self._shared.sender.open()  # without it, no message could even be dead-lettered
+                    self.reporter.warn_of_duplicates(client.vendor)
                 if (queue := self._dispatcher.retry_queue) is not None:
                     delays = [delay for listener in listeners for delay in listener.policy.requeue_delays]
                     await self._committer.check_requeue(queue, delays)

@@ -129,6 +129,8 @@ class Subscriber:
 
     def _create_session(self, client: Client) -> Session:
         """Create a session, which is transacted if the broker can do that."""
+        if self._flow.concurrency > 1 and not (self.transacted or client.vendor.has_concurrent_transacted_units):
+            return client.connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL)
         try:
             session = client.connection.create_session(transacted=True)
         except UnsupportedFeatureError:

@@ -13,6 +13,7 @@ import pytest
 import jmsish
 from jmsish.app.policy import DEFAULT_MAX_DELIVERIES
 from jmsish.codec.states import RELEASED
+from jmsish.sync.worker.receiver import Receiver
 from tests.support.app import TIMEOUT, blocking_api, run_until, take, take_bodies, wait_for
 from tests.support.blame_scenarios import BlameScenarios, Site
 from tests.support.relay import UP
@@ -281,6 +282,37 @@ def test_message_that_is_refused_at_every_commit_pauses_until_max_pause(app, cla
     (letter,) = take(classic.url, "in.dead")
     assert letter.properties["jmsish_error"].endswith("(paused for max_pause, 0.2 s)")
     assert worker.health.failures == 0
+
+
+def test_refused_commit_backs_off_even_if_the_broker_then_disconnects(classic, monkeypatch):
+    """qpidd does that if a queue is full."""
+    commit, calls = Receiver.commit, []
+
+    def disconnect_after_refusal(receiver, deliveries):
+        try:
+            return commit(receiver, deliveries)
+        except jmsish.TransactionRolledBackError:
+            site.cut_and_wait(worker)
+            raise
+
+    monkeypatch.setattr(Receiver, "commit", disconnect_after_refusal)
+    with Site(classic.listen().url, *QUEUES) as site:
+        worker = jmsish.Worker(site.relay_url)
+        clock = WorkerTime(worker)
+
+        @worker.listener("in")
+        def handle(body: str, context):
+            calls.append(clock.now())
+            for _ in body:
+                context.send("out", body)
+
+        site.send("too large")
+        with worker:
+            for pauses in (1, 2, 3):
+                wait_for(lambda pauses=pauses: worker.health.paused == pauses or len(calls) > 3)
+                assert "is paused" in worker.health.problem
+                clock.jump_to(clock.wait_until_idle().until)
+    assert calls[:3] == [0, 1, 3]
 
 
 def test_blocked_destinations_do_not_hold_up_the_first_send_to_another(app, quorum, monkeypatch):

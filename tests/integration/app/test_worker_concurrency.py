@@ -361,3 +361,12 @@ class TestSessionLimit:
         listener(lambda message: "7")
         with worker:
             assert jms.request("topic://prices", "lamp").body == "7"
+
+
+@pytest.mark.parametrize("concurrency", [1, 3])
+def test_units_share_a_consumer_where_transactions_would_reorder_groups(app, broker, caplog, concurrency):
+    worker = app.Worker(broker.url, profile="qpidd")
+    worker.listener("in", concurrency=concurrency)(lambda message: None)
+    with worker:
+        assert (broker.queue("in").consumer_count, worker.health.transactional) == (1, concurrency == 1)
+    assert ("ignores message groups" in caplog.text) == (concurrency > 1)
