@@ -51,7 +51,17 @@ class Source:
     @property
     def is_private(self) -> bool:
         """Whether each consumer has a queue of its own, which ends with it, as a plain topic subscriber does."""
-        return self.destination.is_topic and self.subscription is None
+        return self.destination.is_topic and self.subscription is None and not self.is_fully_qualified
+
+    @property
+    def is_fully_qualified(self) -> bool:
+        """Whether this is ``topic://ADDRESS::QUEUE``, which on Artemis names the queue of one subscription."""
+        return self.destination.is_topic and self.subscription is None and "::" in self.destination.name
+
+    @property
+    def is_divisible(self) -> bool:
+        """Whether several consumers divide the messages between them."""
+        return not self.destination.is_topic or self.shared or self.is_fully_qualified
 
 
 @dataclass(frozen=True)
@@ -90,12 +100,12 @@ class ListenerSettings:
         concurrency = self.flow.concurrency
         if self.dead_letter == destination:
             raise ValueError(f"dead_letter must differ from the listener's destination, {destination}")
-        if destination.is_topic and concurrency > 1 and not self.source.shared:
+        if concurrency > 1 and not self.source.is_divisible:
             raise ValueError(
                 f"concurrency={concurrency} on {destination} requires a shared subscription: "
                 "pass subscription=NAME and shared=True"
             )
-        if self.policy.requeues and self.source.is_private:
+        if self.policy.requeues and destination.is_topic and self.source.subscription is None:
             raise ValueError(
                 f"retry='requeue' on {destination} would reach every subscriber: pass subscription=NAME, or use 'hold'"
             )

@@ -41,7 +41,7 @@ def check_divisible(worker: jmsish.Worker, relays: Sequence[object]) -> None:
         raise UsageError(f"{_REFUSAL} with a vm:// URL, which reaches a broker only in the same process: use amqp://")
     for dispatcher in worker._create_dispatchers():
         source = dispatcher.source
-        if source.destination.is_topic and not source.shared:
+        if not source.is_divisible:
             raise UsageError(
                 f"{_REFUSAL}, because {next(iter(dispatcher.listeners.values())).name} would get each message of "
                 f"{source.destination} in every process: pass subscription=NAME and shared=True, or leave the "

@@ -116,16 +116,22 @@ class Subscriber:
             if self._first is not None:
                 self._first.pass_on_position(session)
             receiver = Receiver.create(session, self._create_consumer(session), lambda: state.record_loss(clock()))
-            if receiver.reads_stream and (self._flow.concurrency > 1 or self._has_peers):
-                advice = "concurrency=1 and one process" if self._has_peers else "concurrency=1"
-                raise UnsupportedFeatureError(
-                    f"{source.destination} is a stream, where each consumer gets every message: use {advice}"
-                )
+            if receiver.reads_stream:
+                self._require_one_consumer("a stream")
+            elif source.is_fully_qualified and client.profile.name != "artemis":
+                self._require_one_consumer("an ordinary topic on this broker")
         except BaseException:
             close_session(session)
             raise
         state.subscribed_at = state.subscribed_at or clock()
         return receiver
+
+    def _require_one_consumer(self, kind: str) -> None:
+        if self._flow.concurrency > 1 or self._has_peers:
+            advice = "concurrency=1 and one process" if self._has_peers else "concurrency=1"
+            raise UnsupportedFeatureError(
+                f"{self.source.destination} is {kind}, where each consumer gets every message: use {advice}"
+            )
 
     def _create_session(self, client: Client) -> Session:
         """Create a session, which is transacted if the broker can do that."""

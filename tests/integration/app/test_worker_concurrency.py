@@ -370,3 +370,10 @@ def test_units_share_a_consumer_where_transactions_would_reorder_groups(app, bro
     with worker:
         assert (broker.queue("in").consumer_count, worker.health.transactional) == (1, concurrency == 1)
     assert ("ignores message groups" in caplog.text) == (concurrency > 1)
+
+
+def test_concurrency_on_a_fully_qualified_topic_is_refused_where_it_would_duplicate(app, broker):
+    worker = app.Worker(broker.url)
+    worker.listener("topic://news::billing", concurrency=2)(lambda message: None)
+    with pytest.raises(jmsish.UnsupportedFeatureError, match="ordinary topic on this broker"):
+        worker.start()

@@ -1,8 +1,11 @@
 """A worker's durable subscriptions on real brokers."""
 
+import threading
+import uuid
+
 import pytest
 
-from tests.interop.support import on_brokers
+from tests.interop.support import TIMEOUT, fill, on_brokers
 from tests.support.app import wait_for
 from tests.support.backlog_scenarios import (
     BacklogScenarios,
@@ -66,3 +69,19 @@ def test_classic_is_not_asked_because_that_would_discard_the_backlog(server, cap
     assert f"cannot check the subscription {subscription.name!r}" in caplog.text
     with subscription.worker(selector=None) as worker:
         wait_for(lambda: worker.health)
+
+
+@on_brokers("artemis")
+def test_units_divide_a_fully_qualified_topic(server):
+    name, together, handled = uuid.uuid4().hex, threading.Barrier(3), []
+    worker = jmsish.Worker(server.url)
+
+    @worker.listener(f"topic://{name}::billing-{name}", concurrency=3)
+    def handle(body: str):
+        together.wait(TIMEOUT)
+        handled.append(body)
+
+    with worker:
+        fill(server.url, jmsish.Topic(name), list("123456"))
+        wait_for(lambda: worker.health.processed >= 6)
+    assert sorted(handled) == list("123456")
