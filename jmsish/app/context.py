@@ -23,7 +23,6 @@ from jmsish._api.arguments import (
 )
 from jmsish._api.producer import set_properties
 from jmsish.app.bookkeeping import find_inherited, read_record
-from jmsish.client.vendors.rabbitmq.returns import RETURNS, has_returns
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, MessageFormatError
@@ -244,8 +243,6 @@ class ListenerContext:
 
     def _remove_bookkeeping(self, body: Body, options: SendOptions) -> tuple[Body, SendOptions]:
         """Return the arguments of a send without what the worker recorded on the message that is being handled."""
-        if isinstance(body, Message) and has_returns(body):
-            body = copy_for_forwarding(body, [RETURNS])
         record = read_record(self._message, self.destination, self._listener.retry_queue)
         if not record:
             return body, options

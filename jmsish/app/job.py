@@ -28,7 +28,7 @@ from jmsish.app.routing import Listener
 from jmsish.client.connection import ClientConnection
 from jmsish.client.links import MandatoryTopic
 from jmsish.client.redelivery import is_taken_back
-from jmsish.client.vendors import Vendor, vendor_of
+from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq.returns import has_returns
 from jmsish.codec.message.sections import bare_offset
 from jmsish.destination import Destination, Queue
@@ -292,7 +292,6 @@ class Job:
         """Replace the sends with a dead letter or a delayed copy."""
         connection = self._connection
         queue = self.listener.facts.retry_queue
-        vendor = vendor_of(connection.profile)
         if decision.action is Action.REQUEUE:
             assert queue is not None
             delay = decision.delay
@@ -302,20 +301,20 @@ class Job:
                 delay_queue = connection.declarer.route_retry(queue, delay)
             now = connection.wall_milliseconds()
             self.replacement = [
-                create_retry(self.message, queue, self.progress.attempts, delay, now, vendor, delay_queue)
+                create_retry(self.message, queue, self.progress.attempts, delay, now, delay_queue=delay_queue)
             ]
         else:
-            self.replacement = self._create_dead_letters(decision, vendor)
+            self.replacement = self._create_dead_letters(decision)
         self.removal = decision
 
-    def _create_dead_letters(self, decision: Decision, vendor: Vendor) -> list[OutgoingMessage]:
+    def _create_dead_letters(self, decision: Decision) -> list[OutgoingMessage]:
         """Return the sends that store a dead letter. A topic stores it only if it has a subscription."""
-        create = partial(create_dead_letter, self.message, self.listener, decision, self.progress.attempts, vendor)
+        create = partial(create_dead_letter, self.message, self.listener, decision, self.progress.attempts)
         letter = create()
         source = self.listener.settings.source
         if not letter.destination.is_topic or letter.destination.is_temporary:
             return [letter]
-        if not vendor.discards_unheard:
+        if not vendor_of(self._connection.profile).discards_unheard:
             return [letter._replace(destination=MandatoryTopic(letter.destination.name))]
         try:
             queue = default_dead_letter_queue(source.destination, source.subscription)

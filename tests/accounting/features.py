@@ -33,6 +33,8 @@ FEATURES = {
     "relay_order": ("all", "group"),
     "full": (None, "reject", "block"),
     "faults": (None, "restarts", "cuts", "failover"),
+    "instructions": (False, True),
+    "local_message_expiry": (True, False),
     "storm": (False, True),
     "incident": (None, "deployments", "starvation", "failing_offline", "session_limit", "slow_suspects"),
 }

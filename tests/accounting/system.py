@@ -20,6 +20,7 @@ from tests.support.relay import Relay
 PROFILES = {"jmsish": "jmsish", "artemis": "artemis", "no-transactions": "solace", "rabbitmq": "rabbitmq"}
 """The client's profile on the bundled broker, which selects how it commits. RabbitMQ is also emulated."""
 SINK_CAPACITY = 12
+INSTRUCTION = "AMQ_SCHEDULED_REPEAT"
 
 
 def run(features, database_url, server=None, patience=TIMEOUT, declares=False):
@@ -72,7 +73,7 @@ class System:
                 self.ledger.endings[choose.choice(items)] = features.ending
 
     def _start_broker(self):
-        self._options = {}
+        self._options = {"local_message_expiry": self.features.local_message_expiry}
         if self._server is None:
             self._broker = self._stack.enter_context(
                 jmsish.EmbeddedBroker(profile="rabbitmq" if self._declares else None)
@@ -192,6 +193,8 @@ class System:
             options = {"type": name.partition("-")[2], "properties": {"item": name, "order": order}}
             if features.groups:
                 options["properties"]["JMSXGroupID"] = "hot" if features.groups == "hot" else f"group {order % GROUPS}"
+            if features.instructions:
+                options["properties"][INSTRUCTION] = 0
             if features.key == "id":
                 options["message_id"] = f"ID:{name}"
             if features.selector:
@@ -231,10 +234,15 @@ class System:
             ledger.outputs[Item(properties["service"], properties["item"])].append(properties["call"])
             if leaked := [name for name in properties if name.startswith("jmsish_")]:
                 ledger.problems.append(f"the output of {properties['item']} has inherited {leaked}")
+            # A handler that copies the properties sets them itself.
+            if INSTRUCTION in properties and self.features.forward != "properties":
+                ledger.problems.append(f"the output of {properties['item']} has inherited an instruction")
         for service, consumer in self._dead.items():
             while (letter := consumer.receive_no_wait()) is not None:
                 item = Item(service.name, letter.properties["item"])
                 ledger.dead[item] = letter.properties.get("jmsish_error")
+                if INSTRUCTION in letter.properties:
+                    ledger.problems.append(f"the dead letter of {item} has inherited an instruction")
                 if ledger.fates.get(item) == "poison" or ledger.is_partly_committed(item):
                     ledger.cured.add(item)
                     self._replay(letter, item)

@@ -117,8 +117,8 @@ def test_copies_keep_the_real_topic_of_a_pattern(worker, jms, broker):
     assert not [name for name in letter.properties if name.startswith("jmsish_retry_")]
 
 
-@pytest.mark.parametrize(("profile", "is_kept"), [(None, True), ("rabbitmq", False)])
-def test_cc_is_removed_only_where_it_routes(app, profile, is_kept):
+@pytest.mark.parametrize("profile", [None, "rabbitmq"])
+def test_dead_letter_keeps_a_textual_cc_but_no_instruction(app, profile):
     with jmsish.EmbeddedBroker(profile=profile) as broker, jmsish.JMSTemplate(broker.url) as jms:
         for name in ("in", "in.dead"):
             broker.declare_queue(name)
@@ -127,7 +127,7 @@ def test_cc_is_removed_only_where_it_routes(app, profile, is_kept):
         jms.send("in", "a", properties={"CC": "boss@example.com", "_AMQ_DUPL_ID": "7"})
         run_until(worker, dead_lettered=1)
         properties = take(broker.url, "in.dead")[0].properties
-    assert ("CC" in properties) == is_kept
+    assert properties["CC"] == "boss@example.com"
     assert "_AMQ_DUPL_ID" not in properties
 
 
