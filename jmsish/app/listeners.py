@@ -71,10 +71,10 @@ class Listeners:
                 subscription or destination. If this destination refuses a message, the worker keeps the message and
                 tries again, so the handler may run more than ``max_attempts`` times.
             max_deliveries: The number of crashes after which a message is dead-lettered without being handled. A crash
-                is an uncommitted delivery that was not ended by one of this process's own lost connections. The default
-                rises to 30 where the broker's count may have other causes. Keep the number below the broker's own
-                delivery limit. If you set it, lost connections count too on a RabbitMQ quorum queue, which would delete
-                the message.
+                is an uncommitted delivery, unless this process lost its connection without missing its heartbeats. The
+                default rises to 30 where the broker's count may have other causes. The number also limits the calls
+                that outlast a broker's consumer timeout. Keep it below the broker's own delivery limit. If you set it,
+                lost connections count too on a RabbitMQ quorum queue, which would delete the message.
             batch_size: The maximum number of messages per commit, or ``"auto"`` to adapt it to the backlog. The handler
                 still receives one at a time, and the worker never waits for a batch to fill. A crash repeats a batch.
             prefetch: The number of messages reserved for each unit of concurrency; by default, the batch size.

@@ -125,7 +125,9 @@ class Listener:
         self.settings = settings
         self.policy = settings.policy
         self.pipeline = Pipeline(handler, settings.middleware)
-        self.inboxes = [each for each in settings.middleware if isinstance(each, InboxMiddleware)]
+        self.inboxes: list[InboxMiddleware] = [
+            each for each in settings.middleware if isinstance(each, InboxMiddleware)
+        ]
 
 
 @dataclass(eq=False)

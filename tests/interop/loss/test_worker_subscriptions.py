@@ -5,6 +5,7 @@ import uuid
 
 import pytest
 
+import jmsish
 from tests.interop.support import TIMEOUT, fill, on_brokers
 from tests.support.app import wait_for
 from tests.support.backlog_scenarios import (
