@@ -125,9 +125,8 @@ class Listener:
         self.settings = settings
         self.policy = settings.policy
         self.pipeline = Pipeline(handler, settings.middleware)
-        self.inboxes: list[InboxMiddleware] = [
-            each for each in settings.middleware if isinstance(each, InboxMiddleware)
-        ]
+        middleware: Iterable[object] = settings.middleware
+        self.inboxes = [each for each in middleware if isinstance(each, InboxMiddleware)]
 
 
 @dataclass(eq=False)
