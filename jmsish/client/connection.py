@@ -156,7 +156,8 @@ class ClientConnection:
         self.trace = DeliveryTrace.if_enabled(self.calls)
         self.discards = DiscardLog()
 
-        self.sessions: set[ClientSession] = set()
+        self.sessions: dict[ClientSession, None] = {}
+        """An ordered set, so that sessions are restored and closed in the order of their creation."""
         self.connection_session: ConnectionSession = ConnectionSession(self, lambda: self.temporary.clear())
         self.temporary = TemporaryDestinations(self.connection_session, self._count_consumers, self._on_renamed)
         self.subscriptions = SubscriptionRegistry(self.connection_session, self._find_subscription_queues)
@@ -682,7 +683,7 @@ class ClientConnection:
         except EngineStateError as error:
             error_class = ResourceAllocationError if isinstance(error, PeerLimitError) else JMSError
             raise error_class(f"cannot create a session: {error}", scope="connection") from error
-        self.sessions.add(session)
+        self.sessions[session] = None
         controller = session.controller
         try:
             attached = None if controller is None else controller.attach()
@@ -693,7 +694,7 @@ class ClientConnection:
             yield from self.wait_online()
             session.check()
         except BaseException as error:
-            self.sessions.discard(session)
+            self.sessions.pop(session, None)
             session.closed = True
             session.engine_session.end()
             if controller is not None and isinstance(error, JMSError) and error.scope == "session":

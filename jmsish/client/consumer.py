@@ -727,8 +727,9 @@ class ClientConsumer(LinkOwner):
         session = self.session
         try:
             while (yield from self._fetch(deadline)):
-                if not session.is_ready:  # The transaction may have ended during the drain.
-                    yield from session.wait_for_transaction(deadline, self.reconnect_waiter)
+                # The transaction may have ended during the drain.
+                if not (session.is_ready or (yield from self._wait_ready(deadline, wait=deadline is not None))):
+                    break
                 if self.closing or not session.connection.started:
                     break
                 self.replenish()  # Granting credit first lets the outcomes of expired messages share one frame.

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.errors import copy_error, error_from_peer, unknown_outcome, wrap_error
-from jmsish.client.link_state import NEW, LinkOwner
+from jmsish.client.link_state import INTERRUPTED, NEW, LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.producer import ClientProducer
 from jmsish.client.round_trip import RoundTrip
@@ -458,7 +458,7 @@ class ClientSession:
         """Detach the consumers whose messages the broker may have requeued, because the coordinator is unreachable."""
         for consumer in self.consumers:
             is_exempt = consumer.browsing or consumer.source_key is consumer or consumer.destination.is_temporary
-            if not is_exempt and consumer.state is not NEW:
+            if not is_exempt and consumer.state not in (NEW, INTERRUPTED):
                 consumer.suspend()
 
     def resume_consumers(self, refusal: JMSError | None) -> None:
@@ -623,7 +623,7 @@ class ClientSession:
         failure = error_from_peer("the broker ended the session", error, "session")
         should_report = self.is_established and not self.has_blocked_send
         self._fail_requests(failure, wrap_error(ConnectionLostError, str(failure), failure, "session"))
-        self.connection.sessions.discard(self)
+        self.connection.sessions.pop(self, None)
         if self.closed:
             self._end()
             return
@@ -683,7 +683,7 @@ class ClientSession:
                 self._end()
         elif self.ends_with_connection:
             self.fail(cause)
-            self.connection.sessions.discard(self)
+            self.connection.sessions.pop(self, None)
         return unconfirmed
 
     def _interrupt_sends(self, cause: JMSError) -> int:
@@ -760,7 +760,7 @@ class ClientSession:
         if self.controller is not None and self.controller.sent:
             _log.warning("a session closed with %d uncommitted send(s), which are rolled back", self.controller.sent)
         if self.failure is not None:
-            self.connection.sessions.discard(self)
+            self.connection.sessions.pop(self, None)
             return
         try:
             yield from self._settle_outstanding_work()
@@ -818,5 +818,5 @@ class ClientSession:
     def _end(self) -> None:
         """Finish a close, now that the broker has ended the session or the connection is lost."""
         self._end_links()
-        self.connection.sessions.discard(self)
+        self.connection.sessions.pop(self, None)
         complete(self.ended)

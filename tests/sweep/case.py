@@ -110,8 +110,10 @@ class Case:
         session = await call(self._direct_connection.create_session())
 
         async def respond(request):
-            with suppress(jmsish.JMSError):  # The reply queue ends with the requester's connection.
-                async with entered(await call(session.create_producer(request.jms_reply_to))) as producer:
+            # The reply queue ends with the requester's connection. RabbitMQ then ends a session that sends to it.
+            with suppress(jmsish.JMSError):
+                async with entered(await call(self._direct_connection.create_session())) as replying:
+                    producer = await call(replying.create_producer(request.jms_reply_to))
                     await call(producer.send(request.body, correlation_id=request.jms_correlation_id))
 
         self.listen(await call(session.create_consumer(queue)), respond)

@@ -1,5 +1,7 @@
 """A seeded sample of the sweep. `tox -e sweep` runs all of it."""
 
+import logging
+
 import pytest
 
 from tests.sweep.campaign import EMULATED, Site, describe_problems, sweep
@@ -14,14 +16,14 @@ def check_sample(site, name, every):
 
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_simulated_faults(name):
-    check_sample(Site("batched"), name, every=40)
+    check_sample(Site("batched"), name, every=60)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_simulated_faults_on_emulations(name):
     for broker in EMULATED:
-        check_sample(Site("split", broker), name, every=80)
+        check_sample(Site("split", broker), name, every=120)
 
 
 @pytest.mark.slow
@@ -51,3 +53,14 @@ def test_narrow_windows(name, broker, plan):
     case = Site("batched", broker).run(name, faults)
     assert case.proxy.fired == faults
     assert not case.problems
+
+
+def test_simulation_repeats_its_frames(caplog):
+    def list_frames():
+        caplog.clear()
+        Site("split").run("template_request_failover", [Fault.parse("cut:down:15")])
+        return [record.message for record in caplog.records if record.name == "sweep"]
+
+    caplog.set_level(logging.INFO, "sweep")
+    frames = list_frames()
+    assert frames and all(list_frames() == frames for _ in range(5))
