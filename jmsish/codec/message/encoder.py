@@ -244,7 +244,7 @@ def _encode_application_properties(message: Message) -> bytes:
     # A received message's properties are locked until they are cleared, so the application has set any unlocked ones.
     if source is None or not message._locked_properties:
         return _application_property_section(message._properties)
-    if source.has_application_properties and is_forwarded(message):
+    if message._properties and is_forwarded(message):
         kept = without_instructions(message._properties)
         if len(kept) < len(message._properties):
             return _application_property_section(kept)
