@@ -72,6 +72,7 @@ _ALL = (
     ),
     Profile(
         name="qpidd",
+        tested=True,
         title="Apache Qpid C++ broker (qpidd)",
         lacks={
             SHARED: "qpidd has no shared subscriptions: bind a queue to the exchange, and let the consumers share that",

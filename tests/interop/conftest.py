@@ -18,10 +18,10 @@ from tests.support.jms.hooks import pytest_pyfunc_call as pytest_pyfunc_call
 def pytest_runtest_makereport(item, call):
     """Skip a test whose prerequisites are missing. With JMSISH_CI=1, fail every test that would be skipped.
 
-    Qpid Dispatch is exempt, because no registry has it.
+    Qpid Dispatch and qpidd are exempt, because no registry has them.
     """
     report = yield
-    if os.environ.get("JMSISH_CI") == "1" and item.path.name != "test_dispatch.py":
+    if os.environ.get("JMSISH_CI") == "1" and item.path.name not in ("test_dispatch.py", "test_qpidd.py"):
         if report.skipped and not hasattr(report, "wasxfail"):
             report.outcome = "failed"
             report.longrepr = f"skipped although JMSISH_CI=1: {call.excinfo and call.excinfo.value}"
