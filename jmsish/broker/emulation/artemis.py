@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from jmsish.broker.common.annotations import annotated
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.emulation.connection import EmulatedConnection
@@ -12,6 +13,7 @@ from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.filters import DEFAULT_KEYS, Filters
 from jmsish.broker.nodes.registry import QUEUE, Topic
+from jmsish.broker.queues.entries import Arrival
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, UNAUTHORIZED_ACCESS
@@ -41,6 +43,11 @@ class ArtemisNodes(EmulatedNodes):
     to, in a form that is stored and deleted with the queue.
     """
 
+    def __init__(self, *arguments: Any) -> None:
+        self._addresses: dict[str, str] = {}
+        """The address of each queue that has been used under a fully qualified name."""
+        super().__init__(*arguments)
+
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
         if "?" in address:
             raise self.emulation.unsupported(f"address parameters ({address!r})")
@@ -54,6 +61,11 @@ class ArtemisNodes(EmulatedNodes):
             return super().resolve(address, kind, permissions) if alias is None else alias
         if not (address and name):
             raise Rejection(INVALID_FIELD, f"invalid name {address + separator + name!r}: expected address::queue")
+        queue = self._resolve_qualified(address, name, kind, permissions)
+        self._addresses[name] = address
+        return queue
+
+    def _resolve_qualified(self, address: str, name: str, kind: str | None, permissions: Permissions) -> Queue:
         queue = self.queues.get(name)
         if queue is None:
             if not (permissions.may_bind and permissions.sources(address)):
@@ -65,6 +77,26 @@ class ArtemisNodes(EmulatedNodes):
         if not (is_anycast or self._is_bound(queue, topic.exchange, topic.key)):
             raise Rejection(NOT_FOUND, f"Queue: {name!r} does not exist for address {address!r}")
         return queue
+
+    def mark_dead_letter(self, letter: Arrival, queue_name: str) -> None:
+        queue = self.queues.get(queue_name)
+        address, name = (queue_name, queue_name) if queue is None else self._qualify(queue)
+        letter.payload = annotated(letter.payload, {"x-opt-ORIG-ADDRESS": address, "x-opt-ORIG-QUEUE": name})
+
+    def _qualify(self, queue: Queue) -> tuple[str, str]:
+        """Return the address and the name that Artemis would give a queue."""
+        subscription = self.subscriptions.of(queue)
+        if subscription is None:
+            return self._addresses.get(queue.name, queue.name), queue.name
+        name = subscription.name
+        if subscription.shared and not subscription.durable:
+            name += ":shared-volatile"
+        scoped = f"{name}:global" if subscription.client_id is None else f"{subscription.client_id}.{name}"
+        return subscription.spec.topic, scoped
+
+    def delete(self, queue: Queue) -> None:
+        self._addresses.pop(queue.name, None)
+        super().delete(queue)
 
     def _anycast_binding(self, address: str) -> tuple[Exchange, str]:
         exchange = self.exchanges.get("amq.direct")

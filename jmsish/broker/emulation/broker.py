@@ -12,6 +12,7 @@ from jmsish.broker.emulation.broker_j import BrokerJConnection, BrokerJSettlemen
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.emulation.products import Emulation, find_emulation
+from jmsish.broker.emulation.qpidd import QpiddConnection, QpiddNodes
 from jmsish.broker.emulation.rabbitmq import (
     QuorumSettlement,
     RabbitMQ3Connection,
@@ -37,6 +38,7 @@ _PARTS: Final = {
     "activemq": _Parts(ActiveMQConnection, ActiveMQNodes, ActiveMQSettlement),
     "artemis": _Parts(ArtemisConnection, ArtemisNodes),
     "broker-j": _Parts(BrokerJConnection, settlement=BrokerJSettlement),
+    "qpidd": _Parts(QpiddConnection, QpiddNodes),
     "rabbitmq": _Parts(RabbitMQConnection, RabbitMQNodes, QuorumSettlement),
     "rabbitmq-3": _Parts(RabbitMQ3Connection, RabbitMQ3Nodes),
     "servicebus": _Parts(ServiceBusConnection, ServiceBusNodes),

@@ -1,7 +1,7 @@
 """A table of the features, limits and defaults of each emulated broker.
 
-The entries for Artemis, ActiveMQ Classic, Broker-J and RabbitMQ were observed on the real brokers. The others come
-from source code, SDKs or documentation and are untested.
+The entries for Artemis, ActiveMQ Classic, Broker-J, qpidd and RabbitMQ were observed on the real brokers. The others
+come from source code, SDKs or documentation and are untested.
 """
 
 from __future__ import annotations
@@ -202,8 +202,13 @@ _ALL = (
         subject_filters=True,
         capabilities=(_ANONYMOUS_RELAY,),
         delivery_delay=False,
-        unroutable="release",
+        unroutable="discard",
         auto_create=False,
+        enforces_sole_connection=False,
+        queue_defaults=QueueSettings(message_groups=False),
+        priority_levels=1,
+        shared_subscriptions=False,
+        coordinator_credit=500,
     ),
     Emulation(
         name="rabbitmq",

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Transaction
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.states import ACCEPTED, AmqpError, Declared, DeliveryState, Rejected
-from jmsish.codec.termini import Coordinator, Source
+from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.codec.transactions import Declare, Discharge, decode_control
 
 if TYPE_CHECKING:
@@ -69,8 +69,11 @@ class ControlLink:
         """Answer the attach with all of the coordinator's capabilities, regardless of those requested."""
         link = self._link
         link.rcv_settle_mode = link.remote_rcv_settle_mode
-        link.attach(source=link.remote_source, target=Coordinator(self.capabilities))
+        link.attach(source=link.remote_source, target=self._granted_target())
         link.flow(self.credit)
+
+    def _granted_target(self) -> Coordinator | Target:
+        return Coordinator(self.capabilities)
 
     def posted(self, delivery: Delivery) -> None:
         """Handle a declare or discharge."""

@@ -55,11 +55,13 @@ def kind_of(capabilities: Iterable[str]) -> str | None:
 class NodeRegistry:
     """All queues by name, and the exchanges and subscriptions that lead to them."""
 
+    subscriptions_class: type[Subscriptions] = Subscriptions
+
     def __init__(self, config: BrokerConfig, host: NodeHost) -> None:
         self.queues: dict[str, Queue] = {}
         self.exchanges = ExchangeRegistry(self.queues)
         self.freezes = FreezeManager(self.exchanges, host, self.exchange_of)
-        self.subscriptions = Subscriptions(self, host)
+        self.subscriptions = self.subscriptions_class(self, host)
         self.lifetimes = Lifetimes(host, self.delete)
         self.config = config
         self._host = host
@@ -217,7 +219,12 @@ class NodeRegistry:
         if not name or name == queue.name or queue.deleted or not entry.payload:
             return
         target, message = self.move_target(name), Arrival(entry.payload, entry.block.level.priority, entry.history)
-        target.add(dead_letter(queue.name, message, reason, error, self._host.now(), *self.describe_source(queue)))
+        letter = dead_letter(queue.name, message, reason, error, self._host.now(), *self.describe_source(queue))
+        self.mark_dead_letter(letter, queue.name)
+        target.add(letter)
+
+    def mark_dead_letter(self, letter: Arrival, queue_name: str) -> None:
+        """Do nothing. An emulation adds what its product records about a dead letter's queue."""
 
     def move_target(self, name: str) -> Queue:
         """Return a dead-letter queue or expiry address, creating it if necessary."""

@@ -109,6 +109,7 @@ class SavedMoves:
         if reason is not None:
             now = target.host.now()
             message = dead_letter(saved["source"], message, reason, record.error, now, saved["kind"], saved["topic"])
+            self._nodes.mark_dead_letter(message, saved["source"])
         with self._journal.replacing(record[:3]):
             target.enqueue(message)  # not add(): any redirect was followed the first time
         self._loading.remove(record[:3])

@@ -1,3 +1,0 @@
-"""Forwards imports that still use the former module name."""
-
-from jmsish.client.vendors.rabbitmq.queues import *  # noqa: F403
