@@ -39,9 +39,7 @@ def default_dead_letter_queue(source: Destination, subscription: str | None) -> 
     return Queue(f"{name}.dead")
 
 
-def create_dead_letter(
-    message: Message, listener: Listener, decision: Decision, attempts: int, vendor: object = None
-) -> OutgoingMessage:
+def create_dead_letter(message: Message, listener: Listener, decision: Decision, attempts: int) -> OutgoingMessage:
     """Return a persistent copy of the message that never expires, with properties that describe the failure."""
     letter = _copy_data(message)
     source = listener.settings.source
@@ -73,7 +71,6 @@ def create_retry(
     attempts: int,
     delay: float,
     now: int,
-    vendor: object = None,
     delay_queue: Destination | None = None,
 ) -> OutgoingMessage:
     """Return a copy that is due ``delay`` seconds after ``now``, which is in milliseconds since the epoch.

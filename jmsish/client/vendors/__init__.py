@@ -59,8 +59,8 @@ class Vendor:
 
     The second is never sent, but a crash counts a delivery for it.
     """
-    holds_expired: Callable[[Destination], bool] = lambda destination: False
-    """Returns whether the broker moves expired messages to a destination without clearing their expiry time."""
+    answers_drains_early: bool = False
+    """The broker can end a drain before it has dispatched a waiting message, which the next drain then gets."""
     needs_data_body: bool = False
     """The broker's own clients cannot read an amqp-value section, so text is sent as a data section."""
     delay_remedy: str | None = "check that delayed delivery is enabled on the broker"
@@ -101,7 +101,7 @@ _VENDORS = {
         loses_subscription_credit=True,
         counts_subscription_stops=True,
         uses_drained_credit_twice=True,
-        holds_expired=activemq.is_dead_letter_queue,
+        answers_drains_early=True,
         delay_remedy='ActiveMQ Classic ignores delivery_delay unless its broker element has schedulerSupport="true"',
         prepare_delayed=remove_schedule,
     ),

@@ -13,7 +13,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from jmsish.client.redelivery import Requeue
-from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
 from jmsish.profiles.profile import REQUEUES
 
@@ -61,12 +60,3 @@ def choose_redelivery(consumer: ClientConsumer) -> Requeue:
     if link.stream_threshold or REQUEUES in link.remote_offered_capabilities:
         return Requeue(consumer)
     return RedeliverLocally(consumer)
-
-
-def is_dead_letter_queue(destination: Destination) -> bool:
-    """Recognise the default names of the shared and the individual dead-letter queues.
-
-    With the default transformer, the name is the only sign: a dead letter arrives exactly as it was first sent.
-    """
-    name = destination.name.removeprefix("queue://")
-    return name == "ActiveMQ.DLQ" or name.startswith("ActiveMQ.DLQ.")

@@ -67,7 +67,8 @@ class Declarer:
 
     def _provide_delay_queue(self, name: str, arguments: dict[str, Any], waits: bool) -> Procedure[None]:
         info = yield from self.queues.find_or_declare(name, QUORUM | arguments, will_read=False, waits=waits)
-        # A new producer could not send during an alarm anyway, so it waits to be sure. A restored one was sure before.
+        # An alarm hides the settings. A new producer waits for them, since it could not send anyway.
+        # A producer that a reconnect restores has checked them already.
         if info is UNDESCRIBED and not self._connection.offline:
             with suppress(JMSSecurityError):
                 info = (yield from self.queues.describe(name, waits=waits)) or info

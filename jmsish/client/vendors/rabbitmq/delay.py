@@ -18,7 +18,7 @@ from jmsish.destination import Queue
 from jmsish.message.fields import TO
 
 RETURN_COUNTS = ("x-delivery-count", "x-acquired-count")
-"""The annotations by which a quorum queue marks a redelivery, up to 4.2 and later. A copy must not inherit them."""
+"""The annotations by which a quorum queue marks a redelivery: the first up to RabbitMQ 4.2, the second from 4.3."""
 
 _NAME = re.compile(r".+\.delay\.\d+")
 

@@ -59,10 +59,6 @@ class ManagementClient:
         self._request_number = 0
         self._end_reason: JMSError | None = None
 
-    @property
-    def is_busy(self) -> bool:
-        return self._turn is not None
-
     def request(
         self,
         action: str,

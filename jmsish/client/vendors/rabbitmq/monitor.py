@@ -41,7 +41,6 @@ class SubscriptionMonitor:
         self._connection = connection
         self._declarer = declarer
         self._list_consumers = list_consumers
-        self.is_checking = False
         self._start()
 
     def _start(self) -> None:
@@ -77,15 +76,12 @@ class SubscriptionMonitor:
             for name, consumers in readers.items():
                 if due[name] > connection.now:
                     continue
-                self.is_checking = True
                 try:
                     yield from self._check(name, consumers)
                 except OperationTimeoutError:  # An alarm, for example, after which the check is urgent.
                     continue
                 except JMSError as error:
                     _log.debug("cannot check the queue %r: %r", name, error)
-                finally:
-                    self.is_checking = False
                 due[name] = connection.now + CHECK_SECONDS
 
     def _check(self, name: str, consumers: list[ClientConsumer]) -> Procedure[None]:
