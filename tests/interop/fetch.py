@@ -21,6 +21,7 @@ BROKER_J = os.environ.get("JMSISH_BROKER_J") or "9.2.1"
 CLASSIC = os.environ.get("JMSISH_CLASSIC") or "6.1.6"
 OTHER_RELEASES = any(os.environ.get(f"JMSISH_{name}") for name in ("ARTEMIS", "BROKER_J", "CLASSIC"))
 RABBITMQ = "4.2.5"
+SPRING = "6.2.8"
 GO_AMQP = "github.com/Azure/go-amqp"
 GO_AMQP_VERSION = "v1.7.0"
 
@@ -108,6 +109,19 @@ def rhea() -> Path:
 def qpid_jms(source: Path) -> str:
     """Compile `source` against Qpid JMS and return the class path."""
     return _java(f"qpid-jms-{QPID_JMS}", [f"org.apache.qpid:qpid-jms-client:{QPID_JMS}", NO_LOGGING], source)
+
+
+def spring(source: Path) -> str:
+    """Compile `source` against Spring JMS, Jackson, Artemis's core client and Qpid JMS, and return the class path."""
+    artifacts = [
+        f"org.springframework:spring-jms:{SPRING}",
+        f"org.springframework:spring-context:{SPRING}",
+        "com.fasterxml.jackson.core:jackson-databind:2.18.4",
+        "org.apache.artemis:artemis-jakarta-client:2.56.0",
+        f"org.apache.qpid:qpid-jms-client:{QPID_JMS}",
+        NO_LOGGING,
+    ]
+    return _java(f"spring-{SPRING}", artifacts, source)
 
 
 def joram(source: Path) -> str:

@@ -59,7 +59,36 @@ def test_core_subscription_is_reached_by_its_queue_name(server, connection):
     assert core_client(server, "subscribe", topic.name, name).wait(TIMEOUT) == 0
     session = connection.create_session()
     assert drain(session.create_shared_durable_consumer(topic, name)) == []
-    assert drain(session.create_consumer(jmsish.Queue(f"{topic.name}::{name}")), 1) == ["waiting"]
+    assert drain(session.create_consumer(jmsish.Topic(f"{topic.name}::{name}")), 1) == ["waiting"]
+
+
+@on_brokers("artemis")
+def test_topic_cannot_be_subscribed_to_while_only_a_queue_has_its_name(connection, queue):
+    session = connection.create_session()
+    session.create_producer(queue).send("order")
+    with pytest.raises(jmsish.JMSError, match="topic"):
+        session.create_consumer(jmsish.Topic(queue.name))
+
+
+@pytest.mark.parametrize("is_emulated", [False, True])
+@pytest.mark.parametrize("kind", ["queue", "qualified", "subscription"])
+def test_dead_letter_names_its_original_queue(artemis, is_emulated, kind):
+    address, name = (uuid.uuid4().hex for _ in range(2))
+    with jmsish.EmbeddedBroker(profile="artemis") as emulation:
+        with jmsish.connect(emulation.url if is_emulated else artemis) as connection:
+            session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+            destination = jmsish.Queue(address) if kind == "queue" else jmsish.Topic(address)
+            if kind == "subscription":
+                consumer = session.create_shared_durable_consumer(destination, name)
+            else:
+                consumer = session.create_consumer(destination if kind == "queue" else f"{destination}::{name}")
+            session.create_producer(destination).send("order", properties={"test": name})
+            message = consumer.receive(timeout=TIMEOUT)
+            message.set_int_property("JMS_AMQP_ACK_TYPE", 2)  # rejected
+            message.acknowledge()
+            letter = connection.create_session().create_consumer("DLQ", f"test = '{name}'").receive(timeout=TIMEOUT)
+    expected = {"queue": address, "qualified": name, "subscription": f"{name}:global"}[kind]
+    assert (letter.annotations["x-opt-ORIG-ADDRESS"], letter.annotations["x-opt-ORIG-QUEUE"]) == (address, expected)
 
 
 @pytest.mark.slow

@@ -41,8 +41,13 @@ class TestRealQueues(Real, ScanFixtures):
     @pytest.mark.slow
     def test_much_browsed_dead_letter_is_replayed_with_fresh_attempts(self, url, declaring, run, name):
         worker, calls = jmsish.Worker(declaring), []
-        listener = worker.listener(name, max_attempts=1)
-        listener(lambda message, context: calls.append((context.attempt, message)) or 1 / (len(calls) - 1))
+
+        @worker.listener(name, max_attempts=1)
+        def fail_once(message: jmsish.Message, context):
+            calls.append((context.attempt, message))
+            if len(calls) == 1:
+                raise ValueError("not fixed yet")
+
         send(url, name, ["order"])
         run_until(worker, dead_lettered=1)
         for _ in range(25):
@@ -130,13 +135,6 @@ class TestRealQueues(Real, ScanFixtures):
         wait_for(lambda: f"failed on queue://{source}: delivery_limit" in run("browse", queue)[1])
         run("move", queue)
         assert take(url, source)[0].annotations["x-routing-key"] == f"{queue}.key"
-
-    def test_expired_dead_letter_is_shown_and_stays(self, server, url, run, queue):
-        server.declare_queue(f"{queue}.source", dead_letter_exchange="", dead_letter_routing_key=queue)
-        send(url, f"{queue}.source", ["order"], time_to_live=0.001)
-        wait_for(lambda: run("browse", queue)[0] == ["order"])
-        assert "1 message(s) remain" in run("move", queue, status=1)[1]
-        assert run("browse", queue)[0] == ["order"]
 
     def test_malformed_message_is_counted_and_stays(self, server, url, run, queue):
         properties = {"headers": {"x-opt-jms-msg-type": "invalid"}}

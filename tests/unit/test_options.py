@@ -68,6 +68,7 @@ EQUIVALENT = [
     ("durable_topic_prefetch", 5, "jms.prefetchPolicy.durableTopicPrefetch=5", 5),
     ("browser_prefetch", 5, "jms.prefetchPolicy.queueBrowserPrefetch=5", 5),
     ("cancel_on_commit", "never", "jms.cancel_on_commit=never", "never"),
+    ("local_message_expiry", False, "jms.localMessageExpiry=false", False),
     ("local_priority", True, "jms.local_priority=true", True),
     ("local_priority", True, "jms.localMessagePriority=TRUE", True),
     ("connect_timeout", timedelta(seconds=2), "jms.connect_timeout=2", 2),

@@ -4,11 +4,14 @@ import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
+from jmsish.client import links
 from jmsish.client.vendors.rabbitmq import offers_rabbitmq_mechanisms
 from jmsish.codec import encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
+from jmsish.destination import Topic
 from jmsish.engine.link import Link
 from jmsish.message.fields import CONTENT_TYPE, DATA
+from jmsish.profiles import PROFILES
 from jmsish.types import Byte, Long, Symbol, Timestamp
 from tests.support.client.rig import new_consumer
 from tests.support.protocol.peer import Peer, message
@@ -249,3 +252,14 @@ def test_servicebus_unsupported_consumers_are_refused(destination, options, reas
     peer.producer(session)
     with pytest.raises(jmsish.UnsupportedFeatureError, match=reason):
         peer.run(session.add_consumer(new_consumer(session, destination, prefetch=0, **options)))
+
+
+@pytest.mark.parametrize(
+    ("profile", "expected"), [("rabbitmq", ()), ("rabbitmq-3", ("topic",)), ("artemis", ("topic",))]
+)
+def test_rabbitmq_4_gets_no_topic_capability(profile, expected):
+    arguments = (PROFILES[profile], Topic("news"), "address")
+    source = links.consumer_source(
+        *arguments, filters={}, capabilities=(), durable=False, browsing=False, presettled=False
+    )
+    assert source.capabilities == links.producer_target(*arguments).capabilities == expected

@@ -6,6 +6,9 @@ import pytest
 
 from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.held import HeldDeliveries
+from jmsish.codec.message import encode_message
+from jmsish.codec.message.sections import Header
 from jmsish.destination import Queue, Topic
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message
@@ -63,16 +66,48 @@ def test_receive_no_wait_skips_many_expired_messages(prefetch: int) -> None:
         ("ActiveMQ", "ActiveMQ.DLQ", [1, 2]),
         ("ActiveMQ", "ActiveMQ.DLQ.Queue.orders", [1, 2]),
         ("ActiveMQ", "orders", [2]),
-        ("other", "ActiveMQ.DLQ", [2]),
+        ("other", "ActiveMQ.DLQ", [1, 2]),
+        ("other", "orders_DLQ", [1, 2]),
+        ("other", "orders/$deadletterqueue", [1, 2]),
+        ("other", "IDLQ", [2]),
     ],
 )
-def test_only_classics_dead_letter_queues_deliver_expired_messages(product, name, expected) -> None:
+def test_only_dead_letter_queues_deliver_expired_messages(product, name, expected) -> None:
     peer = Peer(properties={"product": product})
     session = peer.session(AcknowledgeMode.AUTO)
     consumer = ClientConsumer(session, Queue(name), prefetch=10)
     peer.run(session.add_consumer(consumer))
     peer.messages = [*expired(1, 1), message(2)]
     assert bodies(peer, consumer) == expected
+
+
+@pytest.mark.parametrize(
+    ("record", "header", "is_delivered"),
+    [
+        ("x-last-death-reason", Header(), True),
+        ("x-opt-ORIG-QUEUE", Header(), True),
+        ("x-opt-other", Header(), False),
+        # Forwarded with a new time to live.
+        ("x-last-death-reason", Header(ttl=5, first_acquirer=True), False),
+        ("x-opt-ORIG-QUEUE", Header(ttl=5), False),
+    ],
+)
+def test_brokers_record_shows_a_dead_letter(record, header, is_delivered) -> None:
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
+    peer.messages = [encode_message(header=header, annotations={record: "expired"}) + expiring(1, -1)]
+    delivery = peer.run(consumer.receive(None, wait=False))
+    assert (delivery and delivery.context.jms_expiration) == (0 if is_delivered else None)
+
+
+@pytest.mark.parametrize(("is_worker", "expiration"), [(False, NOW - 1), (True, 0)])
+def test_local_expiry_can_be_disabled(is_worker, expiration) -> None:
+    peer = Peer(local_message_expiry=False)
+    consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT))
+    if is_worker:
+        HeldDeliveries(consumer, on_loss=lambda: None)
+    peer.messages = expired(1, 1)
+    assert peer.run(consumer.receive(None, wait=False)).context.jms_expiration == expiration
 
 
 def test_zero_prefetch_replaces_an_expired_message() -> None:

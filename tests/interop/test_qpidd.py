@@ -1,0 +1,59 @@
+"""The client on the Qpid C++ broker. QPIDD_URL names a scratch broker with the default settings and no login."""
+
+import os
+from contextlib import closing
+
+import pytest
+
+import jmsish
+from tests.interop.brokers.qpidd import QpiddAdmin
+from tests.interop.support import drain_queue, fill, wait_until
+from tests.support.cli.subscriptions import unique
+from tests.support.qpidd_scenarios import QpiddScenarios
+from tests.support.replay_scenarios import ReplayScenarios
+from tests.support.replay_scenarios import advance_clients_clock as advance_clients_clock
+
+pytestmark = pytest.mark.skipif(not os.environ.get("QPIDD_URL"), reason="QPIDD_URL does not name a running qpidd")
+
+
+@pytest.fixture
+def url():
+    return os.environ["QPIDD_URL"]
+
+
+@pytest.fixture
+def admin(url):
+    with closing(QpiddAdmin(url)) as admin:
+        yield admin
+
+
+@pytest.fixture
+def create_queue(admin):
+    def create(settings=None):
+        name = unique("queue")
+        admin.declare_queue(name, settings)
+        return name
+
+    return create
+
+
+class TestQpidd(QpiddScenarios, ReplayScenarios):
+    pass
+
+
+@pytest.mark.parametrize("concurrency", [1, 2], ids=["transacted", "acknowledging"])
+def test_full_queue_pauses_the_worker(url, create_queue, concurrency):
+    orders = create_queue()
+    full = create_queue({"qpid.max_count": 1, "qpid.flow_stop_count": 0, "qpid.flow_stop_size": 0})
+    fill(url, full, ["earlier"])
+    fill(url, orders, ["order"])
+    worker = jmsish.Worker(url)
+
+    @worker.listener(orders, concurrency=concurrency, max_attempts=1, dead_letter=create_queue())
+    def forward(body: str, context):
+        context.send(full, body)
+
+    with worker:
+        wait_until(lambda: worker.health.paused, "the pause")
+        assert drain_queue(url, full, 2) == ["earlier", "order"]
+    assert (worker.health.dead_lettered, drain_queue(url, orders)) == (0, [])
