@@ -23,6 +23,7 @@ import secrets
 from contextlib import suppress
 
 from jmsish.app.policy import summarize_error
+from jmsish.contrib.connection_settings import POSTGRESQL_SETTINGS, Settings, parse_postgresql_settings
 from jmsish.contrib.database_errors import is_denied_by_mysql
 from jmsish.contrib.sql import SQL, quote_table
 from jmsish.errors import DeadLetter, IllegalStateError
@@ -38,9 +39,10 @@ _CONFIRM = "UPDATE {table} SET expires_at = :expires_at WHERE {key} = :key AND e
 # At SERIALIZABLE, an UPDATE would count as a read of its index page, and make unrelated handlers conflict.
 _CONFIRM_ON_POSTGRESQL = (
     "INSERT INTO {table} ({key}, expires_at) SELECT CAST(:key AS text), CAST(:expires_at AS bigint) "
-    "WHERE txid_current() = :transaction ON CONFLICT ({key}) DO UPDATE SET expires_at = excluded.expires_at"
+    "WHERE txid_current() = :transaction ON CONFLICT ({key}) DO UPDATE SET expires_at = excluded.expires_at "
+    f"RETURNING {POSTGRESQL_SETTINGS}"
 )
-_IS_SAME_TRANSACTION = "SELECT 1 WHERE txid_current() = :transaction"
+_IS_SAME_TRANSACTION = f"SELECT {POSTGRESQL_SETTINGS} WHERE txid_current() = :transaction"
 _MAY_UPDATE_ON_POSTGRESQL = "SELECT has_column_privilege(CAST(:table AS text), 'expires_at', 'UPDATE')"
 _UPDATE_NOTHING = "UPDATE {table} SET expires_at = 0 WHERE {key} = '' AND 1 = 0"
 
@@ -71,10 +73,16 @@ class Claim:
         key: The primary key of the record.
         expires_at: When the confirmed record may be deleted.
         is_replay: Whether an operator has just sent the message back from the dead-letter queue.
+
+    Attributes:
+        settings: The connection's settings at the insert, if they are known. Only PostgreSQL returns them for free.
+        has_seen_other_settings: Whether the confirmation has returned different ones.
     """
 
     def __init__(self, key: str, expires_at: int, is_replay: bool) -> None:
         self.key = key
+        self.settings: Settings | None = None
+        self.has_seen_other_settings = False
         self._expires_at = min(expires_at, _TOKENS.start - _MAX_ADDITION)
         self._is_replay = is_replay
         self._token = _TOKENS.start + secrets.randbelow(_TOKENS.stop - _TOKENS.start)
@@ -88,8 +96,9 @@ class Claim:
     def insert(self, sql: SQL) -> None:
         """Insert the claim. This waits for a concurrent copy, and violates the primary key if that copy commits."""
         if sql.vendor == "postgresql":
-            statement = _format(sql, _INSERT + " RETURNING txid_current()")
-            ((self._transaction,),) = sql.query(statement, key=self.key, token=self._token)
+            statement = _format(sql, f"{_INSERT} RETURNING txid_current(), {POSTGRESQL_SETTINGS}")
+            ((self._transaction, *settings),) = sql.query(statement, key=self.key, token=self._token)
+            self.settings = parse_postgresql_settings(settings)
         else:
             sql.execute(_format(sql, _INSERT), key=self.key, token=self._token)
 
@@ -114,33 +123,29 @@ class Claim:
             raise error
         return False
 
-    def confirm(self, sql: SQL) -> None:
-        """Turn the claim into a record, or raise ``IllegalStateError`` if its transaction has ended."""
+    def confirm(self, sql: SQL) -> bool:
+        """Turn the claim into a record. Return False if its transaction has ended."""
         values = {"key": self.key, "expires_at": self._expires_at}
-        if self._token not in _TOKENS:
-            self._is_confirmed = self._is_in_transaction(sql)
-        elif sql.vendor == "postgresql":
-            statement = _format(sql, _CONFIRM_ON_POSTGRESQL)
-            self._is_confirmed = sql.execute(statement, **values, transaction=self._transaction) != 0
-        else:
-            self._is_confirmed = sql.execute(_format(sql, _CONFIRM), **values, token=self._token) != 0
-        if not self._is_confirmed:
-            raise transaction_ended()
-
-    def _is_in_transaction(self, sql: SQL) -> bool:
         if sql.vendor == "postgresql":
-            return bool(sql.query(_IS_SAME_TRANSACTION, transaction=self._transaction))
-        return _read_expiry(sql, self.key) == self._token
+            statement = _CONFIRM_ON_POSTGRESQL if self._token in _TOKENS else _IS_SAME_TRANSACTION
+            rows = sql.query(_format(sql, statement, self.settings), **values, transaction=self._transaction)
+            self._is_confirmed = bool(rows)
+            self.has_seen_other_settings = any(parse_postgresql_settings(row) != self.settings for row in rows)
+        elif self._token in _TOKENS:
+            self._is_confirmed = sql.execute(_format(sql, _CONFIRM, self.settings), **values, token=self._token) != 0
+        else:
+            self._is_confirmed = _read_expiry(sql, self.key, self.settings) == self._token
+        return self._is_confirmed
 
     def withdraw(self, sql: SQL) -> bool:
         """Delete the claim if it has outlived the rollback, and return whether it had. Commit afterwards."""
         if self._is_confirmed and self._token not in _TOKENS:
             return False  # only the inbox's own commit can have kept it
         # Read first: a DELETE would wait for a concurrent copy that holds the key by now.
-        if _read_expiry(sql, self.key) != self._token:
+        if _read_expiry(sql, self.key, self.settings) != self._token:
             return False
         with suppress(Exception):  # the proof stands, and a replay removes a claim that is left
-            sql.execute(_format(sql, _DELETE), key=self.key, token=self._token)
+            sql.execute(_format(sql, _DELETE, self.settings), key=self.key, token=self._token)
         return True
 
 
@@ -163,10 +168,12 @@ def may_update(sql: SQL) -> bool:
     return True
 
 
-def _read_expiry(sql: SQL, key: str) -> int | None:
-    rows = sql.query(_format(sql, _READ), key=key)
+def _read_expiry(sql: SQL, key: str, settings: Settings | None = None) -> int | None:
+    rows = sql.query(_format(sql, _READ, settings), key=key)
     return int(rows[0][0]) if rows else None
 
 
-def _format(sql: SQL, statement: str) -> str:
-    return statement.format(table=quote_table(sql, "jmsish_inbox"), key=sql.quote("key"))
+def _format(sql: SQL, statement: str, settings: Settings | None = None) -> str:
+    """Fill in the names. With ``settings``, the table is the one that those led to."""
+    table = settings.inbox if settings is not None and not sql.schema else None
+    return statement.format(table=table or quote_table(sql, "jmsish_inbox"), key=sql.quote("key"))

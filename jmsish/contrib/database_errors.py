@@ -15,6 +15,8 @@ _REFUSALS = ("25006", 1047, 1792, 1836)  # 1047 is from a Galera node that is no
 _OPTION_PREVENTS_STATEMENT = 1290  # the text names the option, which may also be secure_file_priv
 _READ_ONLY_OPTION = re.compile("read[-_]only")
 _MYSQL_DENIALS = (1142, 1143)  # for a table, and for a column
+# A table is missing or forbidden, or PostgreSQL's transaction is read-only.
+_OUT_OF_REACH = ("42P01", "42501", "25006", 1146, *_MYSQL_DENIALS)
 _MYSQL_DRIVERS = ("MySQLdb", "pymysql", "asyncmy", "mysql", "mariadb")
 
 
@@ -47,6 +49,11 @@ def find_refusal(error: BaseException) -> BaseException | None:
 def is_denied_by_mysql(error: BaseException) -> bool:
     """Return whether a statement has failed because the user lacks a privilege."""
     return any(_read_code(cause) in _MYSQL_DENIALS for cause in iterate_causes(error))
+
+
+def is_table_out_of_reach(error: BaseException) -> bool:
+    """Return whether a statement might have worked with another schema, role or access mode."""
+    return any(_read_code(cause) in _OUT_OF_REACH for cause in iterate_causes(error))
 
 
 def iterate_causes(error: BaseException | None) -> Iterator[BaseException]:

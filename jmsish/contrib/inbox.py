@@ -23,10 +23,12 @@ from jmsish.app.context import ListenerContext, ListenerFacts, Outcome
 from jmsish.app.handlers import create_reply
 from jmsish.app.log_fields import create_log_fields
 from jmsish.app.middleware import InboxMiddleware
+from jmsish.app.policy import DependencyDown
 from jmsish.contrib.claim import Claim, PartlyCommitted, may_update
 from jmsish.contrib.rows import create_row
 from jmsish.contrib.sql import SQL, find_table_without_transactions
-from jmsish.contrib.storage import State, now_milliseconds
+from jmsish.contrib.storage import State, describe_error, now_milliseconds
+from jmsish.contrib.table_access import TableAccess
 from jmsish.destination import Destination
 from jmsish.errors import DeadLetter, IllegalStateError
 from jmsish.message import Message
@@ -68,6 +70,7 @@ class Inbox(InboxMiddleware):
         self._may_update = True
         self._warnings: set[str] = set()
         self._selectors: dict[object, str | None] = {}
+        self._switching_listeners: set[object] = set()
 
     def with_key(self, key: Callable[[Message], str | int | UUID | None]) -> Self:
         """Return an inbox that recognises a repeat by something other than the message ID.
@@ -127,7 +130,7 @@ class Inbox(InboxMiddleware):
         # A later attempt of a replayed message could find the claim that the replay itself has left.
         is_replay = context.attempt == 1 and is_replayed(context._message, destination)
         claim = Claim(key, now_milliseconds() + int(retention * 1000), is_replay)
-        return Attempt(context, claim, earlier_key, self._warn_once)
+        return Attempt(context, claim, earlier_key, self._warn_once, self._switching_listeners)
 
     def _warn_once(self, text: str) -> None:
         if text not in self._warnings:
@@ -171,14 +174,25 @@ class Inbox(InboxMiddleware):
 class Attempt:
     """What the inbox stores for one call of a handler. Use it as a context manager around the transaction.
 
+    Args:
+        switching_listeners: The inbox's set of the listeners whose handlers change settings in ways that it cannot see.
+
     Attributes:
         claim: The inbox record.
+        access: Runs the inbox's later statements. It exists once the claim has been inserted.
         earlier_key: The key under which an earlier release would have recorded the message, if that differs.
         warn_once: Logs a warning, unless the inbox has logged the same text before.
     """
 
+    access: TableAccess
+
     def __init__(
-        self, context: ListenerContext, claim: Claim, earlier_key: str | None, warn_once: Callable[[str], None]
+        self,
+        context: ListenerContext,
+        claim: Claim,
+        earlier_key: str | None,
+        warn_once: Callable[[str], None],
+        switching_listeners: set[object],
     ) -> None:
         self.claim = claim
         self.warn_once = warn_once
@@ -186,6 +200,9 @@ class Attempt:
         self.earlier_key = earlier_key
         self.context = context
         self._first_send = len(context.sent)  # earlier ones belong to outer middleware
+        self._switching_listeners = switching_listeners
+        self._listener = context._listener.name, context.destination
+        self._expects_switch = self._listener in switching_listeners
 
     def __enter__(self) -> Self:
         self.context.state[_IN_USE] = True
@@ -199,6 +216,26 @@ class Attempt:
         self.context._waits_for_pool = False
         self.context._savepoint = None
         self.context.state.pop(_IN_USE, None)
+
+    def insert_claim(self, sql: SQL) -> None:
+        self.claim.insert(sql)
+        self.access = TableAccess(sql, self.claim)
+        if self._expects_switch:
+            self.access.expect_switch(may_be_read_only=True)
+
+    def raise_if_switch_was_missed(self, error: BaseException) -> None:
+        """Have a failed attempt repeated for free, once, if it might have worked had the inbox expected a switch."""
+        if self.access.was_out_of_reach and not self._expects_switch:
+            self._switching_listeners.add(self._listener)
+            raise DependencyDown(
+                "the inbox could not reach its tables, and from now on checks whether this listener's handler selects "
+                f"another schema, role or access mode: {describe_error(error)}"
+            ) from None  # the worker would report a cause in place of this text
+
+    @property
+    def needs_cleanup(self) -> bool:
+        """Whether the handler may have left settings on the connection."""
+        return self.has_begun_handler and self.access.needs_cleanup
 
     def begin_handler(self, savepoint: Callable[[Callable[[], Any]], Any]) -> None:
         """Start the handler's time. Inner middleware makes each of its calls through ``savepoint``."""

@@ -12,7 +12,7 @@ _FIND_ENGINE_WITHOUT_TRANSACTIONS = (
 
 
 class SQL(Protocol):
-    """Runs statements whose parameters are written as ``:name``."""
+    """Runs statements whose parameters are written as ``:name``. Other colons need ``escape_colons``."""
 
     vendor: str
     """``"postgresql"``, ``"sqlite"``, ``"mysql"`` (also for MariaDB), or the library's name for another database."""
@@ -28,6 +28,10 @@ class SQL(Protocol):
 
     def query(self, statement: str, /, **values: object) -> Sequence[Sequence[Any]]:
         """Run a statement, and return its rows."""
+
+
+def escape_colons(text: str) -> str:
+    return text.replace(":", "\\:")
 
 
 def quote_table(sql: SQL, name: str) -> str:

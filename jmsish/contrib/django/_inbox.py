@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -21,6 +21,7 @@ from jmsish.contrib.rows import split_rows
 from jmsish.contrib.storage import State
 
 _DEFAULT_POOL_SIZE = 4  # that of psycopg_pool
+_OUTBOX_INSERT = re.compile(r'INSERT INTO ["`]jmsish_outbox["`]')
 
 
 class _Conflict(Exception):
@@ -42,9 +43,15 @@ class ModelInbox(Inbox):
             try:
                 return call_with_blame(partial(self._handle, settings.database, attempt, call_next))
             except Exception as error:
-                if attempt.has_begun_handler and _withdraw_claim(settings.database, attempt):
-                    raise PartlyCommitted(error) from error
+                if attempt.has_begun_handler:
+                    attempt.end_handler()
+                    if attempt.access.withdraw():
+                        raise PartlyCommitted(error) from error
+                    attempt.raise_if_switch_was_missed(error)
                 raise
+            finally:
+                if attempt.needs_cleanup:
+                    _clean_up(connections[settings.database], attempt)
 
     def _read_pool_size(self) -> int | None:
         pool = connections.settings[read_settings().database]["OPTIONS"].get("pool")
@@ -95,7 +102,7 @@ def _call_in_transaction(database: str, attempt: Attempt, call_next: Callable[[]
     sql = ConnectionSQL(connection)
     with transaction.atomic(database):
         try:
-            attempt.claim.insert(sql)
+            attempt.insert_claim(sql)
         except IntegrityError as error:
             raise _Conflict(error) from error
         if attempt.earlier_key is not None and has_record(sql, attempt.earlier_key):
@@ -111,24 +118,26 @@ def _call_in_transaction(database: str, attempt: Attempt, call_next: Callable[[]
                 connection.savepoint_commit(savepoint)
             except OperationalError as error:
                 raise transaction_ended() from error
-        attempt.claim.confirm(sql)
+        attempt.access.confirm()
         for part in split_rows(rows):
-            OutboxMessage.objects.using(database).bulk_create([OutboxMessage(**row) for row in part])
+            insert = partial(OutboxMessage.objects.using(database).bulk_create, [OutboxMessage(**row) for row in part])
+            attempt.access.store(insert, None, connection.features.can_return_rows_from_bulk_insert)
             wake_on_commit(database)
         _guard_hooks(database, attempt, result)
     return result
 
 
-def _withdraw_claim(database: str, attempt: Attempt) -> bool:
-    """Return whether the claim of a failed attempt had been committed."""
+def _clean_up(connection: Any, attempt: Attempt) -> None:
+    """Close a connection if the handler's settings would misdirect the next claim."""
     attempt.end_handler()
-    with suppress(Exception):  # the next attempt finds a claim that is left
-        return attempt.claim.withdraw(ConnectionSQL(connections[database]))
-    return False
+    # Without autocommit, outer middleware has a transaction open.
+    if connection.connection is not None and connection.autocommit and not attempt.access.prepare_for_reuse():
+        discard_connection(connection)
+        connection.errors_occurred = False  # otherwise it would pass for a lost connection
 
 
 def _call_watched(database: str, attempt: Attempt, call: Callable[[], object]) -> object:
-    """Call the handler, and watch for statements that would commit without the inbox's transaction."""
+    """Call the handler, and watch for switches, sends, and statements outside the inbox's transaction."""
 
     def watch(execute: Callable[..., Any], sql: Any, parameters: Any, many: bool, context: Any) -> Any:
         connection = context["connection"]
@@ -137,6 +146,12 @@ def _call_watched(database: str, attempt: Attempt, call: Callable[[], object]) -
                 attempt.warn_of_outside_write(repr(connection.alias))
         elif connection.vendor == "sqlite" and not connection.connection.in_transaction:
             raise transaction_ended()  # the other databases begin a new transaction, which is rolled back
+        else:
+            # psycopg's composed statements are the safe way to name a tenant's schema or role.
+            text = sql.as_string(connection.connection) if hasattr(sql, "as_string") else str(sql)
+            if _OUTBOX_INSERT.match(text):
+                return attempt.access.store(partial(execute, sql, parameters, many, context), None, "RETURNING" in text)
+            attempt.access.before_statement(text, parameters)
         return execute(sql, parameters, many, context)
 
     watched = connections.all()
@@ -144,6 +159,15 @@ def _call_watched(database: str, attempt: Attempt, call: Callable[[], object]) -
         each.execute_wrappers.append(watch)
     try:
         return call()
+    except RuntimeError as error:
+        # A savepoint in its place would break the promise that the block's changes are saved when it ends.
+        if type(error) is RuntimeError and str(error).startswith("A durable atomic block"):
+            raise RuntimeError(
+                "atomic(durable=True) cannot commit under the inbox, which runs the whole handler in one transaction: "
+                "remove durable=True and put what must follow the commit into transaction.on_commit, or use a "
+                "listener without the inbox"
+            ) from error
+        raise
     finally:
         for each in watched:
             each.execute_wrappers.remove(watch)

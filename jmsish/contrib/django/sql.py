@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-_PARAMETER = re.compile(r"(?<!\w):([a-z_]+)")
+_PARAMETER = re.compile(r"(?<![\w\\]):([a-z_]+)")
 
 
 class ConnectionSQL:
@@ -32,4 +32,7 @@ class ConnectionSQL:
 
 
 def _to_positional(statement: str, values: Mapping[str, object]) -> tuple[str, list[object] | None]:
-    return _PARAMETER.sub("%s", statement), [values[name] for name in _PARAMETER.findall(statement)] or None
+    parameters = [values[name] for name in _PARAMETER.findall(statement)]
+    if parameters:  # otherwise the driver leaves percent signs alone
+        statement = _PARAMETER.sub("%s", statement.replace("%", "%%"))
+    return statement.replace("\\:", ":"), parameters or None

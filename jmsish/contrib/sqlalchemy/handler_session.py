@@ -12,15 +12,14 @@ from functools import cache, partial
 from itertools import count
 from typing import Any, cast
 
-from sqlalchemy import Connection, Engine, Result, event
+from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError, InvalidRequestError, UnboundExecutionError
-from sqlalchemy.orm import ORMExecuteState, Session, SessionTransaction
+from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from jmsish.contrib.inbox import Attempt
 from jmsish.contrib.rows import split_rows
-from jmsish.contrib.sql import SQL
-from jmsish.contrib.sqlalchemy import tables
+from jmsish.contrib.sqlalchemy import handler_connection, tables
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
 from jmsish.contrib.sqlalchemy.pending_rows import discard_rows
 from jmsish.contrib.sqlalchemy.statement_watch import StatementWatch
@@ -38,14 +37,12 @@ class HandlerSession:
     Args:
         facade: The new ``Session`` or ``AsyncSession`` that the handler gets.
         connection: The connection on which the inbox has inserted its claim.
-        sql: That connection, for the inbox's own statements.
         attempt: The attempt.
     """
 
-    def __init__(self, facade: Any, connection: Connection, sql: SQL, attempt: Attempt) -> None:
+    def __init__(self, facade: Any, connection: Connection, attempt: Attempt) -> None:
         self._session = session = cast(Session, getattr(facade, "sync_session", facade))
         self._connection = connection
-        self._sql = sql
         self._attempt = attempt
         self._transaction = connection.get_transaction()
         self._savepoint_numbers = count(1)
@@ -62,11 +59,11 @@ class HandlerSession:
         # SQLAlchemy has no event before a close, none that can choose a bind, and no way to put off a commit.
         self._events.after_commit = _Intercepted(self._listeners, self._on_session_commit)
         vars(connection)["commit"] = lambda: None
+        vars(connection)["execute"] = partial(handler_connection.execute, connection, attempt.access)
         vars(session)["_jmsish_control"] = self
         session.__class__ = _extend_session(cast(Any, type(session)))
         if self._is_async:
             facade.__class__ = _extend_async_session(facade.__class__)
-        event.listen(session, "do_orm_execute", self._keep_bind_of_flush)
         self._watch = StatementWatch(connection, attempt, self._record_write)
 
     def release(self) -> None:
@@ -74,6 +71,7 @@ class HandlerSession:
         self.is_active = False
         self._events.after_commit = self._listeners
         del vars(self._connection)["commit"]
+        del vars(self._connection)["execute"]
         self._watch.stop()
         if self._attempt.context._outcome is None:  # the close would insert them, perhaps on another connection
             discard_rows(self._session)
@@ -98,13 +96,13 @@ class HandlerSession:
             options = {name: value for name, value in bind.get_execution_options().items() if name not in fixed}
             self._connection.execution_options(**{_SCHEMA_MAP: None, **options})
 
-    def _keep_bind_of_flush(self, state: ORMExecuteState) -> Result[Any] | None:
+    def run_query(self, query: Callable[[], Any]) -> Any:
         """Restore the options after an event's query has interrupted a flush, which will not ask for its bind again."""
         if not (self.is_active and self._session._flushing):
-            return None
+            return query()
         bind = self._bind
         try:
-            return state.invoke_statement()
+            return query()
         finally:
             self._take_options(bind)
 
@@ -188,10 +186,10 @@ class HandlerSession:
             nonlocal result
             rows, result = attempt.take_sends(result)
             attempt.end_handler()
-            attempt.claim.confirm(self._sql)
+            attempt.access.confirm()
             own_map = {_SCHEMA_MAP: connection.engine.get_execution_options().get(_SCHEMA_MAP)}
             for part in split_rows(rows):
-                connection.execute(tables.outbox.insert(), part, execution_options=own_map)
+                connection.execute(tables.outbox.insert().inline(), part, execution_options=own_map)
                 wake_on_commit(connection, outbox_name(connection.engine))
             assert self._transaction is not None
             self._transaction.commit()
@@ -239,6 +237,16 @@ def _extend_session(base: Any) -> type[Any]:
             except UnboundExecutionError:
                 bind = control._connection.engine
             return control.choose_bind(bind)
+
+        # A do_orm_execute listener would be shorter, but before SQLAlchemy 2.0.50 its mere presence breaks yield_per.
+        def execute(self, *arguments: Any, **keywords: Any) -> Any:
+            return self._jmsish_control.run_query(partial(super().execute, *arguments, **keywords))
+
+        def scalar(self, *arguments: Any, **keywords: Any) -> Any:
+            return self._jmsish_control.run_query(partial(super().scalar, *arguments, **keywords))
+
+        def scalars(self, *arguments: Any, **keywords: Any) -> Any:
+            return self._jmsish_control.run_query(partial(super().scalars, *arguments, **keywords))
 
         def close(self) -> None:
             if self._jmsish_control.is_active:

@@ -54,8 +54,8 @@ class _BaseInbox(Inbox):
         pool, size = self._sync_engine.pool, self._read_pool_size()
         return isinstance(pool, QueuePool) and size is not None and pool.checkedout() >= size
 
-    def _claim(self, connection: Connection, attempt: Attempt) -> SQL | None:
-        """Begin the transaction with the claim, and return its connection. Return None if the message is a repeat."""
+    def _claim(self, connection: Connection, attempt: Attempt) -> bool:
+        """Begin the transaction with the claim. Return False if the message is a repeat."""
         attempt.context._waits_for_pool = False
         sql = ConnectionSQL(connection)
         try:
@@ -68,8 +68,8 @@ class _BaseInbox(Inbox):
                 attempt.claim.avoid_update()
             if (found_key := _insert_claim(connection, sql, attempt)) is not None:
                 attempt.record_repeat(found_key)
-                return None
-            return sql
+                return False
+            return True
         except PartlyCommitted:
             raise
         except Exception as error:  # a missing table, for example: no message can have caused it
@@ -109,14 +109,16 @@ class EngineInbox(_BaseInbox):
             try:
                 return self._handle(connection, attempt, call_next)
             finally:
+                if attempt.needs_cleanup:
+                    _clean_up(connection, attempt)
                 with suppress(Exception):  # the rollback on a lost connection must not hide the reason
                     connection.close()
 
     def _handle(self, connection: Connection, attempt: Attempt, call_next: Callable[[], object]) -> object:
-        if (sql := self._claim(connection, attempt)) is None:
+        if not self._claim(connection, attempt):
             return None
         session = attempt.context.state["db"] = self._create_session(Session, connection)
-        control = HandlerSession(session, connection, sql, attempt)
+        control = HandlerSession(session, connection, attempt)
 
         def call_in_savepoint(call: Callable[[], object]) -> object:
             control.ignore_current_error()
@@ -140,8 +142,9 @@ class EngineInbox(_BaseInbox):
                     session.close()
         except Exception as error:
             attempt.end_handler()
-            if _withdraw_claim(connection, sql, attempt):
+            if _withdraw_claim(connection, attempt):
                 raise PartlyCommitted(error) from error
+            attempt.raise_if_switch_was_missed(error)
             _raise_if_blameless(error, was_invalidated)
             raise
 
@@ -163,9 +166,16 @@ class AsyncEngineInbox(_BaseInbox):
             finally:
                 if connection.sync_connection is not None:
                     with suppress(Exception):  # the rollback on a lost connection must not hide the reason
-                        await connection.__aexit__(None, None, None)  # unlike close(), this survives a cancellation
+                        await self._close(connection, attempt)
 
-    async def _connect_and_claim(self, connection: AsyncConnection, attempt: Attempt) -> SQL | None:
+    async def _close(self, connection: AsyncConnection, attempt: Attempt) -> None:
+        try:
+            if attempt.needs_cleanup:
+                await wait_for(connection.run_sync(_clean_up, attempt), attempt.context._listener.timeout)
+        finally:
+            await connection.__aexit__(None, None, None)  # unlike close(), this survives a cancellation
+
+    async def _connect_and_claim(self, connection: AsyncConnection, attempt: Attempt) -> bool:
         attempt.context._waits_for_pool = self._is_pool_exhausted()
         try:
             await connection.start()
@@ -180,14 +190,14 @@ class AsyncEngineInbox(_BaseInbox):
 
         context, timeout = attempt.context, attempt.context._listener.timeout
         try:
-            if (sql := await wait_for(self._connect_and_claim(connection, attempt), timeout)) is None:
+            if not await wait_for(self._connect_and_claim(connection, attempt), timeout):
                 return None
         except asyncio.TimeoutError:
             silence = TimeoutError(context._describe_wait(timeout or 0))
             raise database_down(silence) from silence
         assert connection.sync_connection is not None
         session = context.state["db"] = self._create_session(AsyncSession, connection)
-        control = HandlerSession(session, connection.sync_connection, sql, attempt)
+        control = HandlerSession(session, connection.sync_connection, attempt)
 
         async def call_in_savepoint(call: Callable[[], Awaitable[object]]) -> object:
             control.ignore_current_error()
@@ -216,9 +226,10 @@ class AsyncEngineInbox(_BaseInbox):
                 raise
             attempt.end_handler()
             with suppress(asyncio.TimeoutError):
-                if await wait_for(connection.run_sync(_withdraw_claim, sql, attempt), timeout):
+                if await wait_for(connection.run_sync(_withdraw_claim, attempt), timeout):
                     raise PartlyCommitted(error) from error
             if isinstance(error, Exception):
+                attempt.raise_if_switch_was_missed(error)
                 _raise_if_blameless(error, was_invalidated)
             raise
 
@@ -227,7 +238,7 @@ def _insert_claim(connection: Connection, sql: SQL, attempt: Attempt) -> str | N
     """Insert the claim. Return the key of a committed record that proves the message to be a repeat."""
     while True:
         try:
-            attempt.claim.insert(sql)
+            attempt.insert_claim(sql)
             break
         except IntegrityError as error:
             connection.rollback()
@@ -237,15 +248,24 @@ def _insert_claim(connection: Connection, sql: SQL, attempt: Attempt) -> str | N
     return attempt.earlier_key if attempt.earlier_key and has_record(sql, attempt.earlier_key) else None
 
 
-def _withdraw_claim(connection: Connection, sql: SQL, attempt: Attempt) -> bool:
+def _withdraw_claim(connection: Connection, attempt: Attempt) -> bool:
     """Roll back a failed attempt, and return whether its claim had been committed. A lost connection is replaced."""
     was_committed = False
     with suppress(Exception):  # this fails on a lost connection, which has been rolled back anyway
         connection.rollback()
     with suppress(Exception):  # the next attempt finds a claim that is left
-        if was_committed := attempt.claim.withdraw(sql):
+        if was_committed := attempt.access.withdraw():
             connection.commit()
     return was_committed
+
+
+def _clean_up(connection: Connection, attempt: Attempt) -> None:
+    """Keep a connection out of the pool if the handler's settings would misdirect the next claim."""
+    attempt.end_handler()
+    with suppress(Exception):  # the handler may have closed the connection
+        connection.rollback()
+        if not connection.invalidated and not attempt.access.prepare_for_reuse():
+            connection.invalidate()
 
 
 def _keeps_savepoint(connection: Connection) -> bool:

@@ -10,6 +10,9 @@ from sqlalchemy import Connection, text
 
 from jmsish.contrib.sqlalchemy.tables import MYSQL, outbox
 
+NO_STREAMING: dict[str, Any] = {"stream_results": False, "yield_per": None}
+"""Execution options that rule out a cursor on the server, which PostgreSQL allows only for a ``SELECT``."""
+
 _parse = lru_cache(maxsize=64)(text)
 
 
@@ -25,9 +28,8 @@ class ConnectionSQL:
         return self._connection.dialect.identifier_preparer.quote(name)
 
     def execute(self, statement: str, /, **values: object) -> int:
-        with self._connection.execute(_parse(statement), values) as result:
+        with self._connection.execute(_parse(statement), values, execution_options=NO_STREAMING) as result:
             return result.rowcount
 
     def query(self, statement: str, /, **values: object) -> Sequence[Sequence[Any]]:
-        # A cursor on the server, which the application may ask for, cannot run an INSERT that returns rows.
-        return self._connection.execute(_parse(statement), values, execution_options={"stream_results": False}).all()
+        return self._connection.execute(_parse(statement), values, execution_options=NO_STREAMING).all()

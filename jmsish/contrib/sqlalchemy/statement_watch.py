@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from functools import cache
 from typing import Any
 
 from sqlalchemy import Connection, Engine, event
@@ -40,7 +39,6 @@ class StatementWatch:
         self._attempt = attempt
         self._on_write = on_write
         self._ended_by: BaseException | None = None
-        _listen_to_engines()
         _current.set(self)
 
     def stop(self) -> None:
@@ -51,7 +49,7 @@ class StatementWatch:
         if self._ended_by is not None:
             raise transaction_ended() from self._ended_by
 
-    def _before_statement(self, connection: Connection, statement: str) -> None:
+    def _before_statement(self, connection: Connection, statement: str, parameters: object) -> None:
         if self._connection is None:
             return
         if connection is not self._connection:
@@ -66,6 +64,7 @@ class StatementWatch:
                 raise transaction_ended()
             if is_write(statement):
                 self._on_write()
+            self._attempt.access.before_statement(statement, parameters)
 
     def _on_error(self, context: ExceptionContext) -> None:
         # On PostgreSQL, no error ends the transaction, and a savepoint cannot be released after any of them.
@@ -82,14 +81,14 @@ def _is_idle(driver: Any) -> bool:
     return getattr(driver, "in_transaction", None) is False  # SQLite
 
 
-@cache
-def _listen_to_engines() -> None:
-    @event.listens_for(Engine, "before_cursor_execute")
-    def before_statement(connection: Connection, _cursor: object, statement: str, *_: object) -> None:
-        if (watch := _current.get()) is not None:
-            watch._before_statement(connection, statement)
+# These are added on import. Adding one later would fail a query that another thread is passing to the same event.
+@event.listens_for(Engine, "before_cursor_execute")
+def _before_statement(connection: Connection, _cursor: object, statement: str, parameters: object, *_: object) -> None:
+    if (watch := _current.get()) is not None:
+        watch._before_statement(connection, statement, parameters)
 
-    @event.listens_for(Engine, "handle_error")
-    def on_error(context: ExceptionContext) -> None:
-        if (watch := _current.get()) is not None:
-            watch._on_error(context)
+
+@event.listens_for(Engine, "handle_error")
+def _on_error(context: ExceptionContext) -> None:
+    if (watch := _current.get()) is not None:
+        watch._on_error(context)

@@ -16,6 +16,7 @@ from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProj
 from tests.support.outbox.server_scenarios import MySQLRelayScenarios
 from tests.support.outbox.session_scenarios import AsyncSessionScenarios, ServerSessionScenarios
 from tests.support.outbox.setup_scenarios import ServerSetUpScenarios
+from tests.support.outbox.tenant_scenarios import TenantScenarios
 from tests.support.outbox.transaction_scenarios import MySQLTransactionScenarios
 
 QUICK = (
@@ -105,12 +106,12 @@ class TestSetUps(ServerSetUpScenarios):
 
 
 @pytest.mark.slow
-class TestPlain(MySQLTransactionScenarios, ServerSessionScenarios, DelayScenarios):
+class TestPlain(TenantScenarios, MySQLTransactionScenarios, ServerSessionScenarios, DelayScenarios):
     pass
 
 
 @pytest.mark.slow
-class TestAsyncio(MySQLTransactionScenarios, ServerSessionScenarios, AsyncSessionScenarios):
+class TestAsyncio(TenantScenarios, MySQLTransactionScenarios, ServerSessionScenarios, AsyncSessionScenarios):
     @pytest.fixture
     def project(self, database_server):
         with closing(AsyncSQLAlchemyProject(database_server.create_database(), "asyncmy")) as project:

@@ -19,6 +19,7 @@ from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProj
 from tests.support.outbox.server_scenarios import SHORT_TIMEOUT, PostgreSQLRelayScenarios
 from tests.support.outbox.session_scenarios import AsyncSessionScenarios, ServerSessionScenarios
 from tests.support.outbox.setup_scenarios import ServerSetUpScenarios
+from tests.support.outbox.tenant_scenarios import TenantScenarios
 from tests.support.outbox.transaction_scenarios import PostgreSQLTransactionScenarios
 
 QUICK_IN_DJANGO = (
@@ -35,6 +36,8 @@ QUICK_IN_DJANGO = (
     "test_handler_that_rolls_back_on_the_driver",
     "test_user_who_may_only_insert_records",
     "test_relay_leaves_the_pool_to_the_application",
+    "test_database_gauge",
+    "test_tenant_that_outer_middleware_selects",
     "test_pool_that_is_too_small_is_warned_of_and_reported",
     "test_handlers_without_the_inbox_survive_an_outage",
 )
@@ -61,7 +64,7 @@ class TestInbox(PostgreSQLInboxScenarios):
     pass
 
 
-class TestTransactions(PostgreSQLTransactionScenarios):
+class TestTransactions(TenantScenarios, PostgreSQLTransactionScenarios):
     pass
 
 
@@ -85,7 +88,7 @@ class TestSessionsAndDelays(ServerSessionScenarios, DelayScenarios):
 
 
 @pytest.mark.slow
-class TestAsyncio(PostgreSQLTransactionScenarios, ServerSessionScenarios, AsyncSessionScenarios):
+class TestAsyncio(TenantScenarios, PostgreSQLTransactionScenarios, ServerSessionScenarios, AsyncSessionScenarios):
     @pytest.fixture(params=["asyncpg", "psycopg"])
     def project(self, database, request):
         with closing(AsyncSQLAlchemyProject(database, request.param)) as project:
@@ -94,7 +97,7 @@ class TestAsyncio(PostgreSQLTransactionScenarios, ServerSessionScenarios, AsyncS
 
 
 @pytest.mark.slow
-class TestOtherDrivers(PostgreSQLTransactionScenarios):
+class TestOtherDrivers(TenantScenarios, PostgreSQLTransactionScenarios):
     @pytest.fixture(params=["psycopg2", "pg8000"])
     def project(self, database, request):
         pytest.importorskip(request.param)
@@ -216,3 +219,15 @@ def test_asyncio_worker_survives_a_dropped_connection(project, broker, driver):
     publish(broker, "orders", "a", "a", message_id="ID:1")
     publish(broker, "orders", "b")
     assert asyncio.run(main()) == project.effects == ["a", "b"]
+
+
+def test_schema_on_the_search_path_may_have_any_name(postgres, broker):
+    url = postgres.create_database()
+    name = url.rpartition("/")[2]
+    schema = '"50% :off ""Ltd"""'
+    postgres.execute(f"CREATE SCHEMA {schema}; ALTER DATABASE {name} SET search_path TO {schema}", name)
+    with closing(SQLAlchemyProject(url)) as project:
+        publish(broker, "orders", "a")
+        with create_billing(project, broker, max_attempts=1) as worker:
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered)
+        assert project.effects == ["a"]

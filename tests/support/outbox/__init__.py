@@ -2,5 +2,5 @@
 
 import pytest
 
-_SUBJECTS = ("delay", "inbox", "relay", "server", "session", "setup", "transaction")
+_SUBJECTS = ("delay", "inbox", "relay", "server", "session", "setup", "tenant", "transaction")
 pytest.register_assert_rewrite(*(f"{__name__}.{name}_scenarios" for name in _SUBJECTS))

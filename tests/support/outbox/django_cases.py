@@ -13,19 +13,25 @@ from shop.models import Invoice, Order
 import jmsish
 from jmsish.contrib.django import create_worker, outbox, template
 from jmsish.contrib.django.models import InboxRecord, OutboxMessage
+from jmsish.contrib.django.sql import ConnectionSQL
+from jmsish.monitoring import MonitoringServer
 from tests.support.app import take, take_bodies, wait_for
+from tests.support.monitoring import scrape
 from tests.support.outbox import inbox_scenarios, relay_scenarios, server_scenarios, transaction_scenarios
 from tests.support.outbox.delay_scenarios import DelayScenarios
 from tests.support.outbox.django_settings import URL
 from tests.support.outbox.inbox_scenarios import publish, run_until
 from tests.support.outbox.outages import database_outage
 from tests.support.outbox.projects import Project
+from tests.support.outbox.tenant_scenarios import TenantScenarios
 
 pytestmark = pytest.mark.django_db(transaction=True)
 ON_POSTGRESQL = connection.vendor == "postgresql"
 
 
 class DjangoProject(Project):
+    sql_class = ConnectionSQL
+
     def __init__(self, settings):
         super().__init__(URL)
         self._settings = settings
@@ -130,6 +136,11 @@ TRANSACTION_SCENARIOS = {
 
 
 class TestTransactions(TRANSACTION_SCENARIOS[connection.vendor]):
+    pass
+
+
+@pytest.mark.skipif(connection.vendor == "sqlite", reason="SQLite has no search path")
+class TestTenants(TenantScenarios):
     pass
 
 
@@ -312,6 +323,52 @@ def test_commit_on_the_driver_inside_an_outer_transaction_is_dead_lettered_and_c
 
 
 if ON_POSTGRESQL:
+
+    def test_tenant_that_outer_middleware_selects_keeps_its_own_records(project, broker):
+        schema = '"50% :off ""Ltd"""'
+
+        def select_tenant(context, call_next):
+            project.execute(context, f"SET search_path TO {schema}")
+            return call_next()
+
+        project.execute(
+            None, f"CREATE SCHEMA {schema} CREATE TABLE jmsish_inbox (LIKE public.jmsish_inbox INCLUDING ALL)"
+        )
+        project.execute(None, f"CREATE TABLE {schema}.jmsish_state (LIKE jmsish_state)")
+        worker = project.worker(broker.url)
+        worker.listener("orders", middleware=[select_tenant, project.inbox])(lambda message: None)
+        publish(broker, "orders", "a", "a", message_id="ID:1")
+        assert (run_until(worker, 2).skipped, InboxRecord.objects.count()) == (1, 0)
+
+    @pytest.fixture
+    def count_orders():
+        """Return a function that scrapes a gauge with a query."""
+        from prometheus_client import REGISTRY, Gauge
+
+        gauge = Gauge("orders", "Orders.")
+        gauge.set_function(Order.objects.count)
+        with MonitoringServer("127.0.0.1:0") as server:
+            yield lambda: scrape(server.url)["orders",]
+        REGISTRY.unregister(gauge)
+
+    @pytest.mark.skipif(django.VERSION < (5, 1), reason="Django has no pool")
+    def test_database_gauge_leaves_the_pool_to_the_application(count_orders, monkeypatch):
+        connection.close()
+        monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
+        monkeypatch.setitem(connection.settings_dict["OPTIONS"], "pool", {"min_size": 1, "max_size": 1})
+        try:
+            assert [count_orders() for _ in range(5)] == [0] * 5
+            assert Order.objects.count() == 0
+        finally:
+            connection.close()
+            connection.close_pool()
+
+    def test_database_gauge_survives_an_outage(count_orders, outage, monkeypatch):
+        monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
+        assert count_orders() == 0
+        with outage():
+            pass
+        assert count_orders() == 0
 
     @pytest.mark.skipif(django.VERSION < (5, 1), reason="Django has no pool")
     def test_relay_leaves_the_pool_to_the_application(project, broker, monkeypatch):

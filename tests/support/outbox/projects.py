@@ -14,6 +14,7 @@ from sqlalchemy.util import await_only, greenlet_spawn
 
 import jmsish
 from jmsish.contrib.sqlalchemy import Outbox, tables
+from jmsish.contrib.sqlalchemy.sql import ConnectionSQL
 from tests.support.app import blocking_api
 from tests.support.docs.pages import PYTEST, ROOT
 
@@ -76,6 +77,7 @@ class SQLAlchemyProject(Project):
     """`app_engine` is the engine of the outbox."""
 
     sessionmaker = sessionmaker
+    sql_class = ConnectionSQL
 
     def __init__(self, url):
         super().__init__(url)
