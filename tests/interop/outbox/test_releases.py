@@ -1,6 +1,7 @@
 """During a rolling upgrade, a release and this version share the tables. The releases come from the git history."""
 
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -58,6 +59,19 @@ with worker:
         time.sleep(0.01)
 with engine.connect() as connection:
     assert connection.exec_driver_sql("SELECT count(*) FROM jmsish_inbox").scalar() == 2
+"""
+HANDLE_FOR_TENANT = """
+Outbox(engine.execution_options(schema_translate_map={None: "acme"})).create_tables()
+worker = jmsish.Worker(sys.argv[2])
+
+@worker.listener("orders", middleware=[outbox.inbox])
+def bill(order: str, context):
+    context.state["db"].execute(sqlalchemy.text("SET LOCAL search_path TO acme, public"))
+    context.state["db"].execute(sqlalchemy.text("INSERT INTO effects VALUES ('a')"))
+
+with worker:
+    while not worker.health.dead_lettered:
+        time.sleep(0.01)
 """
 # The statement that the manual gives for the rows that an earlier release has set aside.
 REVIVE = "UPDATE jmsish_outbox SET error = NULL WHERE error LIKE 'UnsupportedFeatureError%delayed delivery%'"
@@ -126,6 +140,23 @@ def test_release_and_this_version_skip_what_the_other_has_handled(run_release, d
         run_release(HANDLE, database, broker.listen().url)
         publish(broker, "orders", "a", message_id="ID:old")
         assert run_until(create_billing(project, broker), 1).skipped == 1
+
+
+@pytest.mark.parametrize("run_release", [RELEASES["0.4.0"]], indirect=True)
+def test_manual_repairs_the_claims_that_a_tenants_handler_has_left(run_release, postgres, broker):
+    page = (ROOT / "docs/reference/upgrading.md").read_text(encoding="utf-8")
+    find, repair = re.findall(r"```sql\n([^`]*public\.jmsish_inbox[^`]*)```", page)
+    database = postgres.create_database()
+    with closing(SQLAlchemyProject(database)) as project:
+        project.sql("CREATE SCHEMA acme")
+        project.sql(f"INSERT INTO jmsish_inbox VALUES ('partly committed', {2**62})")
+        publish(broker, "orders", "a", "a", message_id="ID:1")
+        run_release(HANDLE_FOR_TENANT, database, broker.listen().url)
+        assert len(project.sql(find)) == 2
+        project.sql(repair)
+        assert project.sql(find) == ["partly committed"]
+        publish(broker, "orders", *take(broker.url, "orders.dead"))
+        assert (run_until(create_billing(project, broker), 1).skipped, project.effects) == (1, ["a"])
 
 
 @on_brokers("rabbitmq:quorum")
