@@ -2,6 +2,8 @@
 
 Each release is taken from git, and its package is replaced with the one in this checkout. The run fails if a test
 fails that accepted.py does not list, or if a listed difference no longer occurs.
+
+The table in handlers/ then runs on each release that has the inbox. A handler that works on one must work now.
 """
 
 import argparse
@@ -18,6 +20,7 @@ import zipfile
 from pathlib import Path
 
 from tests.released.accepted import ACCEPTED
+from tests.released.handlers.compare import compare_handlers
 from tests.released.releases import RELEASES
 from tests.released.verdict import Outcome, judge
 
@@ -25,13 +28,23 @@ ROOT = Path(__file__).resolve().parents[2]
 PYTEST = "-m pytest -q --tb=short -r N --no-summary --continue-on-collection-errors -p released_plugin".split()
 
 
-def prepare(release, tree):
-    """Extract a release, with the current package in place of its own."""
+def open_archive(release):
     archive = subprocess.run(["git", "archive", "--format=zip", release.commit], cwd=ROOT, capture_output=True)
     if archive.returncode:
         reason = archive.stderr.decode(errors="replace").strip()
         sys.exit(f"cannot read the release {release.commit} from git ({reason}): use a clone with its full history")
-    with zipfile.ZipFile(io.BytesIO(archive.stdout)) as files:
+    return zipfile.ZipFile(io.BytesIO(archive.stdout))
+
+
+def extract_package(release, folder):
+    with open_archive(release) as files:
+        files.extractall(folder, [name for name in files.namelist() if name.startswith("jmsish/")])
+    return folder
+
+
+def prepare(release, tree):
+    """Extract a release, with the current package in place of its own."""
+    with open_archive(release) as files:
         for entry in files.infolist():
             if entry.filename.startswith("jmsish/"):
                 continue
@@ -90,22 +103,30 @@ def main():
     parser.add_argument("-k", dest="keyword", default="", help="run only the tests that match, as in pytest")
     parser.add_argument("-n", dest="processes", default="auto", help="the number of processes (default: auto)")
     parser.add_argument("--keep", metavar="DIR", type=Path, help="keep each release's tree in this new folder")
+    parser.add_argument("--only", choices=["tests", "handlers"], help="run one part; -k implies tests")
     arguments = parser.parse_args()
     if unknown := set(arguments.commits) - RELEASES.keys():
         parser.error(f"unknown release {min(unknown)}: choose from {', '.join(RELEASES)}")
     if arguments.keep and arguments.keep.exists():
         parser.error(f"{arguments.keep} exists already")
+    releases = [RELEASES[commit] for commit in arguments.commits or RELEASES]
+    part = arguments.only or ("tests" if arguments.keyword else None)
+    verdicts = {}
+    packages = {}
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as temporary:
         folder = Path(arguments.keep or temporary).resolve()
-        verdicts = {
-            commit: check(RELEASES[commit], folder / commit, arguments.keyword, arguments.processes)
-            for commit in arguments.commits or RELEASES
-        }
-    for commit, verdict in verdicts.items():
-        print(f"{commit}: {verdict}")
-    if not any(verdict.passed or verdict.accepted or verdict.unlisted for verdict in verdicts.values()):
+        for release in releases:
+            commit = release.commit
+            if part != "handlers":
+                verdicts[commit] = check(release, folder / commit, arguments.keyword, arguments.processes)
+            if part != "tests" and release.has_inbox:
+                packages[commit] = extract_package(release, folder / f"{commit}-package")
+        for commit, verdict in verdicts.items():
+            print(f"{commit}: {verdict}")
+        problems = compare_handlers(packages, folder) if packages else 0
+    if not packages and not any(each.passed or each.accepted or each.unlisted for each in verdicts.values()):
         sys.exit("no test was run")
-    return int(any(verdict.unlisted or verdict.stale for verdict in verdicts.values()))
+    return int(problems > 0 or any(verdict.unlisted or verdict.stale for verdict in verdicts.values()))
 
 
 if __name__ == "__main__":

@@ -236,3 +236,10 @@ ACCEPTED = (
         ),
     ),
 )
+
+# The handlers in tests/released/handlers that worked on a release. Later releases promise the opposite, as the upgrade
+# page says: a close keeps the session's changes, and a commit of the inbox's transaction dead-letters the message.
+ACCEPTED_HANDLERS = {
+    "efbe165": ("close_without_commit", "commit_on_driver", "committing_truncate", "lock_tables"),
+    "c9e7ebd": ("commit_on_driver",),
+}

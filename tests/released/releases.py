@@ -18,6 +18,7 @@ class Release:
     pytest_options: str = ""
     ignores_wording: bool = False
     """Whether ``pytest.raises`` checks only the type."""
+    has_inbox: bool = True
 
 
 def _within(folder, names):
@@ -73,6 +74,7 @@ _ALL = (
         # Only later releases expect these plugins to be installed.
         pytest_options="-p no:asyncio -p no:anyio -p no:django",
         ignores_wording=True,
+        has_inbox=False,
     ),
     Release(
         "3a7bdfc",
@@ -86,6 +88,7 @@ _ALL = (
             "response.status, list(json.load(response))": "response.status, list(json.load(response))[: len(fields)]",
         },
         keyword=_TWO_VARIANTS,
+        has_inbox=False,
     ),
     Release(
         "efbe165",
