@@ -88,6 +88,11 @@ class ClientProducer(LinkOwner):
         return 0 if self.link is None else self.link.remote_max_message_size
 
     @property
+    def _current_link(self) -> Link | None:
+        """The link, even if it is still reserved for resends."""
+        return self.link or self._resend_link
+
+    @property
     def has_blocked_send(self) -> bool:
         contexts = [delivery.context for delivery in (*self._unwritten_sends(), *self._unsettled_sends())]
         contexts += [context for _, context in self.resend_queue]
@@ -346,7 +351,7 @@ class ClientProducer(LinkOwner):
             self.link = link
 
     def on_attached(self) -> None:
-        link = self.link or self._resend_link
+        link = self._current_link
         if link is not None and not self.session.connection.router.is_refusal(link):
             self._on_link_accepted()
 
@@ -358,7 +363,7 @@ class ClientProducer(LinkOwner):
 
     def on_detached(self, error: AmqpError | None) -> None:
         session = self.session
-        link = self.link or self._resend_link
+        link = self._current_link
         if link is None:
             return
         if link.attached:  # The broker detached first, perhaps while a close was waiting for outcomes.
@@ -400,11 +405,11 @@ class ClientProducer(LinkOwner):
         return JMSError(f"{self.label}: the broker detached the link", scope="link")
 
     def _unsettled_sends(self) -> list[Delivery]:
-        link = self.link or self._resend_link
+        link = self._current_link
         return [] if link is None else [each for each in link.session.outgoing.values() if each.link is link]
 
     def _unwritten_sends(self) -> list[Delivery]:
-        link = self.link or self._resend_link
+        link = self._current_link
         return [] if link is None else [*link.unsent, *queued_messages(link)]
 
     def _drop_link(self) -> None:
@@ -414,7 +419,7 @@ class ClientProducer(LinkOwner):
 
     def fail_sends(self, error: JMSError) -> None:
         """Fail the sends of a link that has ended. No outcome will come, so the engine must not keep them."""
-        link = self.link or self._resend_link
+        link = self._current_link
         if link is None or self.session.is_interrupted:  # The session has failed them, or kept them to resend.
             return
         link.stop_writing()
@@ -480,7 +485,7 @@ class ClientProducer(LinkOwner):
         """Return whether a send still needs the broker's outcome, perhaps after a reconnect and a resend."""
         if not all(is_abandoned(context) for _, context in self.resend_queue):
             return True
-        link = self.link or self._resend_link
+        link = self._current_link
         return link is not None and self.session.sends.awaits_outcome(link)
 
     def _is_sending(self) -> bool:
@@ -515,7 +520,7 @@ class ClientProducer(LinkOwner):
 
     def _detach(self) -> None:
         """Detach the link, and fail the sends that a close gave up waiting for."""
-        link = self.link = self.link or self._resend_link
+        link = self.link = self._current_link
         self._resend_link = None
         if link is not None:
             link.detach(closed=True)
