@@ -762,8 +762,8 @@ class ClientConsumer(LinkOwner):
             elif link is not None and not self.attached.done():  # Its drain would end at once, and prove nothing.
                 yield self.attached, deadline or connection.request_deadline()
             else:
-                may_lose_credit = self._is_durable and vendor_of(connection.profile).loses_subscription_credit
-                if not (yield from self.drain.fetch(drain, catch_up, may_lose_credit)):
+                answers_early = vendor_of(connection.profile).answers_drains_early
+                if not (yield from self.drain.fetch(drain, catch_up, answers_early)):
                     return False
         return not self.closing
 

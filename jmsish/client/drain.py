@@ -58,16 +58,16 @@ class LinkDrain:
         )
 
     def fetch(
-        self, drain: Callable[[], Procedure[bool]], catch_up: Callable[[], Procedure[None]], may_lose_credit: bool
+        self, drain: Callable[[], Procedure[bool]], catch_up: Callable[[], Procedure[None]], answers_early: bool
     ) -> Procedure[bool]:
         """Drain until something happens, or return False once it is certain that the broker has no message.
 
         Args:
             drain: Grants credit and drains it once. It returns whether a message arrived, or the link has ended.
             catch_up: Grants credit, and waits until the broker has read all earlier frames.
-            may_lose_credit: Whether the broker can use up a credit without sending anything.
+            answers_early: Whether the broker can answer any first drain before it has looked for messages.
         """
-        is_doubtful = self._may_end_early or may_lose_credit
+        is_doubtful = self._may_end_early or answers_early
         if (yield from drain()):
             return True
         if is_doubtful:
