@@ -18,7 +18,7 @@ SCHEDULED_JOB_ID = "scheduledJobId"
 _NAMES = frozenset({
     # RabbitMQ. The second line describes the message's stay in its previous queue.
     "x-cc", "x-delay",
-    "x-acquired-count", "x-delivery-count", "x-opt-jmsish-returns", "x-stream-offset",
+    "x-acquired-count", "x-delivery-count", "x-opt-jmsish-alone", "x-opt-jmsish-returns", "x-stream-offset",
     # Artemis. It expands a compressed body for an AMQP consumer, but leaves the flag and the size.
     "_AMQ_DUPL_ID", "_AMQ_ROUTING_TYPE", "_AMQ_SCHED_DELIVERY", "x-opt-routing-type",
     "_AMQ_LARGE_COMPRESSED", "_AMQ_LARGE_SIZE",
