@@ -5,6 +5,7 @@ import re
 import pytest
 
 import jmsish
+from tests.interop import fetch
 from tests.interop.brokers import Artemis
 from tests.interop.support import TIMEOUT, drain_queue, fill, wait_until
 
@@ -30,8 +31,10 @@ TOPICS = {
     "events": "consume createDurableQueue",
     "prices": "consume createNonDurableQueue",
 }
-TEMPORARY = {"temp.#": "send"}
-REQUESTER = {"quotes": "send", "temp.#": "consume createAddress createNonDurableQueue"}
+# Artemis 2.40 ignores the namespace of temporary queues when it checks permissions.
+TEMPORARY_MATCH = "#" if fetch.ARTEMIS.startswith("2.40.") else "temp.#"
+TEMPORARY = {TEMPORARY_MATCH: "send"}
+REQUESTER = {"quotes": "send", TEMPORARY_MATCH: "consume createAddress createNonDurableQueue"}
 ALL_PERMISSIONS = "send consume browse createAddress createDurableQueue createNonDurableQueue".split()
 
 
