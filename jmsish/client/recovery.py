@@ -254,13 +254,15 @@ class ConnectionRecovery:
         if error is None or owner.state is not INTERRUPTED:  # Otherwise it has ended for another reason.
             return
         failure = self._restore_error(f"the {owner.label}", error)
-        is_closing = _is_closing(owner)
-        owner.fail(error)
-        if is_closing:
-            return
-        if not (connection.options.close_links_that_fail_on_reconnect or _is_dispensable(owner) or _is_locked(error)):
+        if _is_closing(owner):
+            owner.fail(error)
+        elif connection.options.close_links_that_fail_on_reconnect or _is_dispensable(owner) or _is_locked(error):
+            owner.fail(error)
+            connection.report(error, warning=str(failure))
+        else:
+            if declare_error is None:
+                owner.fail(error)  # Its own calls raise the broker's reason, as after any other detach.
             self._give_up(failure)
-        connection.report(error, warning=str(failure))
 
     def _attach_until_unlocked(self, owner: LinkOwner) -> Procedure[JMSError | None]:
         """Return the final refusal, if any. Reconnecting instead would count a delivery of each prefetched message."""
