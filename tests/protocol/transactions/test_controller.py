@@ -76,7 +76,7 @@ def test_missing_local_transactions_capability_raises() -> None:
     with pytest.raises(UnsupportedFeatureError, match="local transactions"):
         peer.session()
     assert [frame.name for frame in peer.frames[-2:]] == ["detach", "end"]
-    assert peer.core.sessions == set()
+    assert peer.core.sessions == {}
     peer.session(AcknowledgeMode.AUTO)
 
 
@@ -88,7 +88,7 @@ def test_missing_coordinator_raises_unsupported_feature(how: str, condition: str
         peer.session()
     if how != "attach refused without an error":
         assert caught.value.condition == condition and "no such thing" in str(caught.value)
-    assert peer.core.sessions == set()
+    assert peer.core.sessions == {}
     peer.session(AcknowledgeMode.AUTO)
 
 
@@ -102,7 +102,7 @@ def test_rejected_declare_raises_with_the_reason() -> None:
     peer.declare_answer = Rejected(AmqpError("amqp:resource-limit-exceeded", "too many transactions"))
     with pytest.raises(Exception, match="too many transactions"):
         peer.session()
-    assert peer.core.sessions == set()
+    assert peer.core.sessions == {}
 
 
 @pytest.mark.parametrize("closed", [True, False])
