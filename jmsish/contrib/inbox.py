@@ -62,8 +62,6 @@ class Inbox(InboxMiddleware):
     ``health.skipped``.
     """
 
-    _is_inbox = True  # lets the worker recognise this middleware without importing it
-
     def __init__(self) -> None:
         self._key: Callable[[Message], str | int | UUID | None] | None = None
         self._check_tables_at = float("-inf")
