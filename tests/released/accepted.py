@@ -131,6 +131,42 @@ ACCEPTED = (
         "DID NOT RAISE",
         _tests("integration/app/test_worker_concurrency.py", "test_session_limit_is_refused_at_the_start"),
     ),
+    *(
+        Difference(
+            "A call that raises uses an attempt even if its connection is gone.",
+            release,
+            r"assert \[1, 2, 3, 4, 5\] ==",
+            _tests("integration/app/test_worker_failures.py", "test_attempts_survive_a_reconnect"),
+        )
+        for release in ("c9e7ebd", "6a2b755")
+    ),
+    Difference(
+        "A call that raises uses an attempt even if its connection is gone.",
+        "6a2b755",
+        r"assert \[1, 2, 3, 4, 5\] ==",
+        _tests("integration/app/test_worker_blame.py", "test_attempts_of_a_message_without_an_id_survive_a_reconnect"),
+    ),
+    Difference(
+        "The read-ahead shrinks only near a limit, which keeps a group's order.",
+        "6a2b755",
+        r"assert \d+ <= 32",
+        _tests("integration/app/test_worker_blame.py", "test_cuts_wear_out_few_messages_of_a_hot_group"),
+    ),
+    Difference(
+        "A negative `retry_after` means an ordinary pause.",
+        "6a2b755",
+        "DID NOT RAISE",
+        _tests("integration/app/test_worker_outage.py", "test_exception_is_exported_and_checks_its_duration"),
+    ),
+    *(
+        Difference(
+            "A dead letter keeps a string property `CC`, which routes nothing on RabbitMQ.",
+            release,
+            "'CC': 'boss@example.com'",
+            _tests("integration/app/test_worker_bookkeeping.py", "test_cc_is_removed_only_where_it_routes"),
+        )
+        for release in ("c9e7ebd", "6a2b755")
+    ),
     # Behaviour of earlier releases that 0.2.0 broke
     Difference(
         "`json=` sends a value that only its own class would read differently, and logs a warning.",

@@ -39,6 +39,20 @@ _SINCE_0_2_0 = (
     "tests/unit/message/test_json_round_trip.py",
 )
 _SINCE_0_3_0 = (*_SINCE_0_2_0, "tests/docs/test_recipes.py")
+_MOVED_IN_0_5_0 = {
+    "worker_slot import Slot": "worker.unit import Unit as Slot",
+    ".worker_slot.": ".worker.unit.",
+    ".worker_sender.": ".worker.sender.",
+    "supervisor.slots": "supervisor.units",
+    "[0]._session.consumer": "[0]._receiver.consumer",
+    "[0]._session._sent": "[0]._committer._sent",
+    "subscriber.group.state": "subscriber.dispatcher.state.permits",
+    "routing.Route": "routing.Listener",
+    'routing, "Route"': 'routing, "Listener"',
+    "worker._group,": "worker._combine,",
+    "vendors import rabbitmq_queues": "vendors.rabbitmq import queues as rabbitmq_queues",
+    "vendors.rabbitmq_": "vendors.rabbitmq.",
+}
 
 _ALL = (
     Release(
@@ -81,6 +95,7 @@ _ALL = (
         "the first with Worker and the store",
         (*_MANUAL, *_API, *_APPLICATIONS, "tests/integration/store"),
         replacements={
+            **_MOVED_IN_0_5_0,
             "jmsish.engine.native": "jmsish.engine",
             # Python 3.11.2 pickles enum members with getattr, under that release too.
             'assert modules == {f"jmsish.': 'assert modules - {"builtins"} == {f"jmsish.',
@@ -95,6 +110,7 @@ _ALL = (
         "0.2.0",
         _SINCE_0_2_0,
         replacements={
+            **_MOVED_IN_0_5_0,
             "from jmsish.contrib import relay as": "from jmsish.contrib import relay_loop as",
             "(read, limit):\n            rows = read(limit)": "(read, *rest):\n            rows = read(*rest)",
             # The probes may gain fields, but must keep the documented ones.
@@ -109,12 +125,13 @@ _ALL = (
         "0.3.0",
         _SINCE_0_3_0,
         replacements={
+            **_MOVED_IN_0_5_0,
             '"TURN_SECONDS"': '"SLICE_SECONDS"',
             # A stand-in for the relay's storage, whose interface is internal.
             "def run(self, queries, time_limit):": "def connect(self, deadlines): ...\n        def run(self, queries):",
         },
         keyword=_TWO_VARIANTS,
     ),
-    Release("6a2b755", "0.4.0", _SINCE_0_3_0),
+    Release("6a2b755", "0.4.0", _SINCE_0_3_0, replacements=_MOVED_IN_0_5_0),
 )
 RELEASES = {release.commit: release for release in _ALL}
