@@ -132,6 +132,7 @@ class Unit:
     # The loop
 
     def _process_next(self) -> None:
+        """Take a message, attempt it and those that have already arrived, and settle them. A suspect ends the batch."""
         job = self._receive() if self._isolation.is_clear(self) else self._poll_in_isolation()
         if job is None or self._is_stopping():  # at a stop, it may be one that another unit has just released
             return
@@ -252,12 +253,20 @@ class Unit:
             if self._jobs[0] is not job or job.check_expiry():
                 permits.end_call(self, self._now())
                 return False
-        if job.check_earlier_decision():  # the call for which it has waited may have been its own last attempt
+        # The call for which it has waited may have been its own last attempt, from before a reconnect.
+        if job.check_earlier_decision() or (job.history.is_suspect and not self._get_turn(job)):
             permits.end_call(self, self._now())
-        elif job.history.is_suspect:  # it may have passed on the turn while it waited
-            while (ask_at := self._isolation.ask_to_call(self, self._now())) is not None:
-                self._sleep(ask_at)
-            self.reporter.on_suspect_call(job)
+            return False
+        return True
+
+    def _get_turn(self, suspect: Job) -> bool:
+        """Wait for the turn, which may have passed on since the last call. Return False if the suspect expires."""
+        while (until := self._isolation.ask_to_call(self, self._now())) is not None:
+            self._sleep(until)
+            self._committer.check(suspect)
+            if suspect.check_expiry():
+                return False
+        self.reporter.on_suspect_call(suspect)
         return True
 
     def _call_handler(self, job: Job) -> bool:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 import pytest
 
 import jmsish
+import jmsish.testing
 from jmsish.app.policy import DEFAULT_MAX_DELIVERIES
 from jmsish.codec.states import RELEASED
 from jmsish.sync.worker.receiver import Receiver
@@ -618,6 +619,29 @@ def test_paused_suspects_resume_one_at_a_time(app, profile):
             assert worker.health.listeners[0].in_flight == 3
             clock.advance(1)
     assert running == [1, 1, 1]
+
+
+def test_suspect_that_expires_while_it_awaits_the_turn_is_not_called_again(site, app):
+    time_of_day, calls = jmsish.testing.VirtualClock(), []
+    worker = app.Worker(site.url, clock=time_of_day)
+    clock = WorkerTime(worker)
+
+    @site.listen(worker, concurrency=2, backoff=60)
+    def handle(body: str):
+        calls.append(body)
+        assert len(calls) > 1
+        clock.jump_to(60)
+        wait_for(lambda: body == "expiring" or "waiting for the suspect" in str(worker.health.problem))
+        time_of_day.advance(7200)
+
+    with jmsish.JMSTemplate(site.url) as jms:
+        jms.send("in", "expiring", time_to_live=3600)
+    site.send("slow")
+    site.fail_deliveries(2, count=2)
+    with worker:
+        clock.jump_to(clock.wait_until_idle().until)
+        wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
+    assert calls == ["expiring", "slow"]
 
 
 # The log
