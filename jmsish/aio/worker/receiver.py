@@ -15,7 +15,7 @@ from jmsish.aio.session import Session
 from jmsish.aio.worker.client import close_session
 from jmsish.app.job import Job
 from jmsish.app.policy import RetryPolicy
-from jmsish.app.returns import fetch_returned
+from jmsish.app.returns import fetch_returned, mark_if_alone
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import StepFuture
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
@@ -39,6 +39,8 @@ class Receiver:
         self.transaction = session._core.controller
         self.reads_stream = consumer._core.reads_stream
         self._has_fetched = False
+        self._is_alone = False  # nothing has been read ahead of the latest message
+        self._was_alone = False  # the same, for the previous consumer at its end
         self._core = consumer._core
         self._driver = session._driver
         self._is_traced = session._core.connection.telemetry is not None
@@ -54,6 +56,13 @@ class Receiver:
         """Have a session's consumer resume where this one has ended, if it has read a RabbitMQ stream."""
         if (position := self._core.stream_position) is not None:
             session._core.stream_positions[self._core.destination] = position
+
+    def succeed(self, previous: Receiver) -> None:
+        """Learn whether a single message went back with the previous consumer. A lost one cannot mark it."""
+        self._is_alone = self._was_alone = previous._is_alone
+
+    def _has_lone_return(self) -> bool:
+        return self._was_alone and self._core.delivered_count <= 1
 
     def share(self, extra_waiting: int, inspect: Callable[[Delivery], Redelivery]) -> SharedConsumer:
         return SharedConsumer(self._core, self.held, extra_waiting, inspect)
@@ -95,12 +104,15 @@ class Receiver:
         if prefetch != self.prefetch:
             self.prefetch = prefetch
             self._driver.call(self._core.set_prefetch, prefetch)
+        link = self._core.link
+        self._is_alone = not (self._core.buffer or link is None or link.credit)
 
     async def fetch_returned(self, job: Job) -> None:
         """Fetch the returned messages that follow this one, once for each consumer."""
-        if not self._has_fetched:
+        if not (self._has_fetched or self._has_lone_return()):
             self._has_fetched = True
             await self._driver.run(fetch_returned(self._core, job.listener.policy, job.delivery))
+            self._is_alone &= not self._core.buffer
 
     def request_one(self) -> None:
         """Ask for one message without waiting for it."""
@@ -168,9 +180,12 @@ class Receiver:
 
     async def close(self, unfinished: Sequence[Delivery], policy: RetryPolicy) -> bool:
         """Release the unfinished messages and close. Return False if the broker did not respond in time."""
+        has_lone_return = self._has_lone_return()
         self._driver.call(self.held.release, unfinished)
         self._driver.call(self._core.begin_close)
-        await self._driver.run(fetch_returned(self._core, policy))
+        if not has_lone_return:
+            await self._driver.run(fetch_returned(self._core, policy))
+        self._driver.call(mark_if_alone, self._core)
         return await close_session(self.session)
 
 

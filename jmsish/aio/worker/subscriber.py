@@ -124,6 +124,8 @@ class Subscriber:
         except BaseException:
             await close_session(session)
             raise
+        if self._first is not None:
+            receiver.succeed(self._first)
         state.subscribed_at = state.subscribed_at or clock()
         return receiver
 

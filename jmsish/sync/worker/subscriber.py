@@ -123,6 +123,8 @@ class Subscriber:
         except BaseException:
             close_session(session)
             raise
+        if self._first is not None:
+            receiver.succeed(self._first)
         state.subscribed_at = state.subscribed_at or clock()
         return receiver
 

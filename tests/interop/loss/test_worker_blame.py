@@ -118,20 +118,21 @@ def test_stops_do_not_delete_a_much_returned_message_behind_a_paused_one(site):
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize("concurrency", [20, *slow(1)])
-def test_three_cuts_keep_a_groups_order(site, app, concurrency):
+@pytest.mark.parametrize(("concurrency", "paused", "cuts"), [(20, "25", 3), (1, "25", 3), (1, "0", 9)])
+def test_cuts_keep_a_groups_order(site, app, concurrency, paused, cuts):
+    """Nothing has been read ahead of a single unit's first message, so it keeps its place through more cuts."""
     worker, is_up, handled = app.Worker(site.relay_url), threading.Event(), []
 
     @site.listen(worker, concurrency=concurrency)
     def handle(body: str):
-        if body == "25" and not is_up.is_set():
+        if body == paused and not is_up.is_set():
             raise jmsish.DependencyDown
         handled.append(int(body))
 
     site.send(*map(str, range(200)), group="customer")
     with worker:
-        site.cut_during_pause(worker, 3)
-        wait_for(lambda: worker.health.paused > 3)
+        site.cut_during_pause(worker, cuts)
+        wait_for(lambda: worker.health.paused > cuts)
         is_up.set()
         wait_for(lambda: len(set(handled)) == 200)
     assert list(dict.fromkeys(handled)) == list(range(200))
