@@ -79,8 +79,10 @@ class BatchSizer:
         elif self._full_size > 1:
             self.size = self._state.limit_batch(self._full_size, now)
 
-    def on_message(self, max_held: int) -> int:
+    def on_message(self, max_held: int, prefetch: int) -> int:
         self._count += 1
+        if prefetch and max_held == self._max_held:  # the present one still holds
+            return prefetch
         self._max_held = max_held
         return self.prefetch
 

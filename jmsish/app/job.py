@@ -88,11 +88,12 @@ class Job:
         self._loss_count = state.loss_count
         self.history, known = examine(message, delivery, listener, connection, state)
         self.progress = known or Progress()
-        self.progress.attempts = self.history.attempts
-        if known is None:
-            self.progress.crashes = self.history.crashes
-        else:
-            self._key = _identify(message, delivery)
+        if self.history is not FIRST_DELIVERY:
+            self.progress.attempts = self.history.attempts
+            if known is None:
+                self.progress.crashes = self.history.crashes
+            else:
+                self._key = _identify(message, delivery)
 
     def _recall(self) -> None:
         """Take over the progress of another delivery. After a reconnect, its call can overlap this delivery."""
@@ -351,7 +352,7 @@ def examine(
     is_redelivered = message.delivery_count != 1 or has_returns(message)
     known = None
     # Artemis misses some deliveries, so look even without a count. Only an ID then shows that it is the same message.
-    if is_redelivered or (state.has_progress and message.jms_message_id is not None):
+    if is_redelivered or (state.loss_count and state.has_progress and message.jms_message_id is not None):
         known = state.recall(_identify(message, delivery), is_redelivered, state.loss_count)
     if not is_redelivered and known is None:
         return FIRST_DELIVERY, None

@@ -157,7 +157,8 @@ class Reporter:
                 text = "%s starts no call for %g s, because of retry_after"
                 job.log(logging.WARNING if is_new else logging.DEBUG, text, job.listener.name, decision.delay)
         elif decision.action is Action.RETRY:
-            _end_pause(job)
+            if job.reported_pause is not None:
+                _end_pause(job)
             self.resume()
             self._counters[job.listener].retried += 1
             if refusal is not None:
@@ -185,7 +186,8 @@ class Reporter:
             self._troubles.record(self, None)
 
     def on_finished(self, job: Job) -> None:
-        _end_pause(job)
+        if job.reported_pause is not None:
+            _end_pause(job)
         counters = self._counters[job.listener]
         if job.removal is None:
             counters.skipped += job.is_repeat
@@ -203,6 +205,5 @@ def _describe_pause(job: Job) -> str:
 
 
 def _end_pause(job: Job) -> None:
-    if job.reported_pause is not None:
-        job.reported_pause = None
-        job.log(logging.INFO, "the pause of %s has ended", job)
+    job.reported_pause = None
+    job.log(logging.INFO, "the pause of %s has ended", job)

@@ -139,7 +139,7 @@ class Unit:
         receiver = self._receiver
         batch.begin(monotonic())
         while not job.history.is_suspect:
-            receiver.set_prefetch(batch.on_message(job.history.max_held))
+            receiver.set_prefetch(batch.on_message(job.history.max_held, receiver.prefetch))
             if job.history is not FIRST_DELIVERY or self._checks_first_deliveries:
                 await self._admit(job)
             is_sent = await self._attempt(job, careful=False)
@@ -253,7 +253,8 @@ class Unit:
                 permits.end_call(self, self._now())
                 return False
         # The call for which it has waited may have been its own last attempt, from before a reconnect.
-        if job.check_earlier_decision() or (job.history.is_suspect and not await self._get_turn(job)):
+        is_decided = self._state.loss_count > 0 and job.check_earlier_decision()
+        if is_decided or (job.history.is_suspect and not await self._get_turn(job)):
             permits.end_call(self, self._now())
             return False
         return True
@@ -279,7 +280,7 @@ class Unit:
             self._offer.append(self._early_commit_done)
         context, variables = job.begin_attempt()
         now = monotonic()
-        call = self.reporter.call = Call(job, context, started=now, seen_at=now)
+        call = self.reporter.call = Call(job, context, now, now)
         may_send = True
         try:
             result = await self._runner.call(job.listener.pipeline, context, variables)
@@ -321,6 +322,9 @@ class Unit:
     async def _settle_batch(self, last: Job, is_sent: bool, has_trouble: bool) -> None:
         batch = self._batch
         receiver = self._receiver
+        if not (batch.is_automatic or batch.yields_to_others):  # its size and prefetch are fixed
+            await self._settle()
+            return
         filled_at = monotonic()
         asks_on_demand = batch.yields_to_others and not receiver.prefetch and self._isolation.is_clear(self)
         await self._settle(requests_next=asks_on_demand and is_sent and not self._is_stopping())

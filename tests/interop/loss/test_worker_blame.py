@@ -64,7 +64,7 @@ def test_cuts_beyond_the_delivery_limit_delete_nothing(site, app, concurrency):
             wait_for(lambda cuts=cuts: worker.health.paused > cuts)
             site.relay.cut()
         is_up.set()
-        wait_for(lambda: worker.health.processed + worker.health.dead_lettered >= 300)
+        wait_for(lambda: len(handled) + worker.health.dead_lettered >= 300)  # the last cut can repeat a call
     letters = take(site.url, site.dead, worker.health.dead_lettered)
     assert handled | {letter.body for letter in letters} == set(bodies)
     assert len(letters) <= 2

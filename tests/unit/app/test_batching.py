@@ -54,7 +54,7 @@ def begin(flow, transacted=True):
 
 def test_units_divide_the_limit_on_redeliveries_until_a_new_message_arrives():
     batch = begin(Flow(4, 1, 100))
-    assert [batch.on_message(max_held) for max_held in (64, 1, UNLIMITED)] == [15, 0, 100]
+    assert [batch.on_message(max_held, 1) for max_held in (64, 1, UNLIMITED)] == [15, 0, 100]
 
 
 @pytest.mark.parametrize(
@@ -66,11 +66,11 @@ def test_unit_reserves_no_message_that_another_could_take(transacted, is_grouped
 
 def test_batch_grows_only_after_one_without_trouble():
     batch = begin(Flow(1, "auto", None))
-    batch.on_message(UNLIMITED)
+    batch.on_message(UNLIMITED, 1)
     assert batch.on_trouble(0) == 0
     assert batch.on_commit(0, 0.01, has_backlog=True, is_grouped=False) == 1
     batch.begin(1)
-    batch.on_message(UNLIMITED)
+    batch.on_message(UNLIMITED, 1)
     assert batch.on_commit(1, 1.01, has_backlog=True, is_grouped=False) == 2
 
 
