@@ -44,6 +44,7 @@ def main():
     parser.add_argument("--log", action="store_true", help="show jmsish's log")
     options = parser.parse_args()
     logging.basicConfig(level=logging.INFO if options.log else logging.CRITICAL)
+    logging.root.handlers[0].setLevel(logging.root.level)  # an incident turns on warnings in order to read them
     seeds = range(options.first, options.first + options.seeds)
     systems = (
         cover_pairs()[seeds.start : seeds.stop] if options.pairs else [draw(n, EXCLUDED[options.broker]) for n in seeds]
