@@ -39,14 +39,20 @@ class Incident(Site):
 
     def _account(self, worker, dead=(), until=lambda: False):
         """Run to the end, check where each message is, and return the outputs in order."""
-        with worker:
-            wait_for(lambda: len(self._finished) == len(self._bodies) or until())
+        outputs, letters = [], []
+        # Ask the broker, because no observer hears of a commit whose answer was lost.
         with jmsish.connect(self.url) as connection:
             session = connection.create_session()
-            outputs, letters = (
-                [message.body for message in iter(session.create_consumer(queue).receive_no_wait, None)]
-                for queue in (self.target, self.dead)
-            )
+            consumers = [session.create_consumer(queue) for queue in (self.target, self.dead)]
+
+            def collect():
+                for bodies, consumer in zip((outputs, letters), consumers, strict=True):
+                    bodies.extend(message.body for message in iter(consumer.receive_no_wait, None))
+                return len({*outputs, *letters}) == len(self._bodies) or until()
+
+            with worker:
+                wait_for(collect)
+            collect()
         assert set(letters) == set(dead), f"dead letters {letters} after the calls {Counter(self._calls)}"
         assert {*outputs, *letters} == set(self._bodies), "messages were lost"
         return outputs
