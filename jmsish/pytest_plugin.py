@@ -16,14 +16,30 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
 from importlib import import_module
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import pytest
 
 import jmsish
-from jmsish.app.handlers import Handler
-from jmsish.app.routing import ListenerSettings
-from jmsish.app.settings import ConnectionSettings
+
+# pytest loads this module in every project that has jmsish installed, so only a fixture may import the rest of jmsish.
+_LAZY_NAMES = {
+    "ConnectionSettings": "jmsish.app.settings",
+    "Handler": "jmsish.app.handlers",
+    "ListenerSettings": "jmsish.app.routing",
+}
+
+if TYPE_CHECKING:
+    from jmsish.app.handlers import Handler
+    from jmsish.app.routing import ListenerSettings
+else:
+
+    def __getattr__(name):
+        # There is no matching __dir__, because pytest reads every name that dir() lists.
+        if name not in _LAZY_NAMES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(_LAZY_NAMES[name]), name)
+
 
 _Worker = TypeVar("_Worker", bound="jmsish.Worker | jmsish.aio.Worker")
 
@@ -119,6 +135,8 @@ def jms_worker(
     It returns the worker: use it as ``with jms_worker(worker):``, or with ``async with``. Of the options in the
     ``jms_connection`` mark, only ``declare`` applies to the worker.
     """
+    from jmsish.app.settings import ConnectionSettings
+
     marked = _mark_arguments(request, "jms_connection")
 
     def redirect(worker: _Worker) -> _Worker:
