@@ -9,6 +9,7 @@ import time
 from collections import deque
 from contextlib import contextmanager
 
+from jmsish import _time
 from jmsish.broker.emulation.broker import create_broker
 from tests.sweep.faults import HOST, split_frames
 
@@ -176,6 +177,7 @@ class _BrokerProtocol(asyncio.Protocol):
 def _library_clock(loop):
     """Give the library the loop's time in this thread, even in modules that it imports meanwhile."""
     real = time.monotonic
+    unfrozen = _time.monotonic
     thread = threading.get_ident()
 
     def monotonic():
@@ -185,14 +187,16 @@ def _library_clock(loop):
         for name, module in sys.modules.copy().items():
             if name.startswith("jmsish") and vars(module).get("monotonic") is old:
                 module.monotonic = new
-        time.monotonic = new
 
     replace(real, monotonic)
+    replace(unfrozen, monotonic)
+    time.monotonic = monotonic
     try:
         yield
     finally:
         thread = None
-        replace(monotonic, real)
+        time.monotonic = real
+        replace(monotonic, unfrozen)
 
 
 def simulate(coroutine, splits=False):

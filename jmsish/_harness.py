@@ -1,0 +1,55 @@
+"""How connections, workers and relays find the test harness that owns their broker, without importing it.
+
+Each looks once, as it starts. ``jmsish.testing`` has the other side.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from typing import Any, Protocol
+from weakref import WeakValueDictionary
+
+
+class HarnessHooks(Protocol):
+    """What a running harness offers. The arguments belong to higher layers, so their types cannot be named here."""
+
+    timer_clock: Any
+    """The ``jmsish.app.clock.Clock`` for workers and relays."""
+
+    def read_time_of_day(self) -> float: ...
+
+    def add_connection(self, connection: Any) -> None: ...
+
+    def add_worker(self, supervisor: Any) -> None: ...
+
+    def add_relay(self, loop: Any) -> None: ...
+
+    def on_set_aside(self, description: str) -> None: ...
+
+
+class WorkReporter(Protocol):
+    def describe_work(self, container_id: str) -> Iterable[str]:
+        """Describe the unfinished work for the broker with this container ID. This is safe from any thread."""
+
+
+harnesses: dict[str, HarnessHooks] = {}
+"""The running harnesses, oldest first, by the ``peer`` of their broker."""
+
+_reporters: WeakValueDictionary[int, WorkReporter] = WeakValueDictionary()
+
+
+def read_outbox_time() -> float:
+    """Return the time of day for outbox rows. A new row has no broker yet, so the newest harness decides."""
+    running = list(harnesses.values())
+    return running[-1].read_time_of_day() if running else time.time()
+
+
+def add_reporter(reporter: WorkReporter) -> None:
+    """Let an object help to explain a test's timeouts, for as long as it exists."""
+    _reporters[id(reporter)] = reporter
+
+
+def describe_work(container_id: str) -> list[str]:
+    reporters = [reference() for reference in _reporters.valuerefs()]
+    return [line for reporter in reporters if reporter is not None for line in reporter.describe_work(container_id)]
