@@ -58,7 +58,7 @@ class Process(subprocess.Popen):
         line = self.stdout.readline() if ready else ""
         if not line:
             self.kill()
-            raise ProcessError(self.last_error() if ready else f"timed out; {self._last_error()}")
+            raise ProcessError(self.last_error() if ready else f"timed out; {self.last_error()}")
         return line.rstrip("\n")
 
     def last_error(self):

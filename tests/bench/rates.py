@@ -56,6 +56,7 @@ PYTHON_CLIENTS = {
     "jmsish": ("jmsish_sync", "jmsish"),
     "asyncio": ("jmsish_aio", "jmsish"),
     "uvloop": ("jmsish_uvloop", "uvloop"),
+    "proton-engine": ("jmsish_proton", "proton"),
     "presettled": ("jmsish_presettled", "jmsish"),
     "proton": ("proton_python", "proton"),
     "proton-examples": ("proton_examples", "proton"),

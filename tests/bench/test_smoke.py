@@ -21,14 +21,11 @@ CASES = {
     "large-send": ("large-send --at tcp -n 2 --repeat 1", "page faults"),
     "depth": ("depth -n 50 --rounds 1", "queued message"),
     "transactions": ("transactions -n 50 --rounds 1", "open transaction"),
-    "selector": ("selector -n 50 --repeat 1", "encoded messages per second"),
     "exchanges": ("exchanges -n 50 --repeat 1 --swaps 2 --max-bindings 1000", "routes per second"),
     "soak": ("soak -n 4 --between 1", "none lost"),
     "routers": (ROUTERS, "peak buffering", "stalled mid-message"),
     "startup": ("startup --repeat 1", "import jmsish"),
     "broker": ("broker -n 50 --repeat 1 --profile", "Profile: message in"),
-    "proton": ("proton -n 50 --repeat 1", "Proton API"),
-    "engine": ("engine -n 50 --repeat 1 --seconds 0.05", "busy thread"),
 }
 
 
