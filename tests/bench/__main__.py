@@ -8,6 +8,7 @@ import sys
 
 from tests.bench import (
     broker,
+    commit_calls,
     concurrency,
     depth,
     exchanges,
@@ -25,6 +26,7 @@ BENCHMARKS = {
     "rates": rates,
     "forwarding": forwarding,
     "concurrency": concurrency,
+    "commit-calls": commit_calls,
     "large-send": large_send,
     "broker": broker,
     "depth": depth,

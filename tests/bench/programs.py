@@ -117,6 +117,17 @@ def package_from(checkout):
         yield folder
 
 
+def list_versions(stack, baseline):
+    """Return the working directory for this version of jmsish, and for the one in `baseline` if that is given."""
+    return {"jmsish": ROOT} | ({"baseline": stack.enter_context(package_from(baseline))} if baseline else {})
+
+
+def run_python(arguments, cwd):
+    """Run Python to its end, and return its output."""
+    command = [sys.executable, *arguments]
+    return subprocess.check_output(command, text=True, env=environment(), cwd=cwd, timeout=RESPONSE_TIMEOUT)
+
+
 def listener_url(line):
     return re.search(r"amqp://\S+", line)[0]
 
