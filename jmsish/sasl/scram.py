@@ -1,6 +1,6 @@
 """SCRAM-SHA-256 and SCRAM-SHA-512 (RFC 5802, RFC 7677): mutual authentication without sending the password.
 
-The scramp library, imported on first use, handles the messages and SASLprep. This module adds user lookup and limits
+The scramp library, imported on demand, handles the messages and SASLprep. This module adds user lookup and limits
 on the work that a peer can demand.
 
 Channel binding is not offered, because a client cannot know whether a proxy terminates TLS in front of the broker.
@@ -29,6 +29,11 @@ MAX_TEXT_LENGTH: Final = 512
 """Most characters in a user name or password. SASLprep normalisation can expand one character to eighteen."""
 MAX_MESSAGE_SIZE: Final = 2048
 """Largest SCRAM message that the server accepts from a client, in bytes."""
+
+
+def load_scram_library() -> None:
+    """Import scramp ahead of an exchange, which runs under a driver's lock. Only a login by name needs it."""
+    import scramp.core  # noqa: F401
 
 
 def normalise(name: str) -> str | None:
