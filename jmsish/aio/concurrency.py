@@ -17,10 +17,10 @@ from contextvars import Context, copy_context
 from functools import partial
 from queue import SimpleQueue
 from threading import Thread, get_ident
-from time import monotonic
 from types import TracebackType
 from typing import Any
 
+from jmsish._time import monotonic
 from jmsish.app import call_hook
 from jmsish.app.context import ListenerContext
 from jmsish.app.middleware import Pipeline, thread_traceback
@@ -172,7 +172,7 @@ class HandlerRunner:
             call = pipeline.call_async(context, partial(self._call_plain, pipeline, context))
         else:
             call = self._call_plain(pipeline, context)
-        if context.deadline is not None and pipeline.handler.is_async:
+        if context._deadline is not None and pipeline.handler.is_async:
             call = _cancel_when_overdue(context, call, pipeline.handler.name)
         self._call = call
         with call_hook.around(pipeline.handler, context, self.traceback):
@@ -192,7 +192,7 @@ class HandlerRunner:
         if result is None:
             return None
         call = pipeline.resolve(result)  # a plain decorator may have returned the handler's coroutine
-        return await (call if context.deadline is None else _cancel_when_overdue(context, call, pipeline.handler.name))
+        return await (call if context._deadline is None else _cancel_when_overdue(context, call, pipeline.handler.name))
 
     def _run_calls(self) -> None:
         while call := self._calls.get():
@@ -242,13 +242,13 @@ async def _cancel_when_overdue(context: ListenerContext, call: Coroutine[Any, An
 
     def check() -> None:
         nonlocal timer, has_expired
-        assert context.deadline is not None and task is not None
+        assert context._deadline is not None and task is not None
         if context._is_overdue(monotonic()):
             has_expired = task.cancel()
         else:
-            timer = loop.call_later(max(context.deadline - (context._waiting_since or monotonic()), 0.01), check)
+            timer = loop.call_later(max(context._deadline - (context._waiting_since or monotonic()), 0.01), check)
 
-    timer = loop.call_later(max((context.deadline or 0) - monotonic(), 0), check)
+    timer = loop.call_later(max((context._deadline or 0) - monotonic(), 0), check)
     try:
         return await call
     except asyncio.CancelledError as error:

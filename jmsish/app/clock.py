@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from time import monotonic
 from typing import NamedTuple
+
+from jmsish._time import monotonic
 
 
 class Clock:
-    """Real time, whatever the connection's ``clock`` option is. A test harness replaces both methods."""
+    """Real time, whatever the connection's ``clock`` option is. A test harness replaces all methods."""
 
     def now(self) -> float:
         return monotonic()
@@ -15,6 +16,10 @@ class Clock:
     def to_timeout(self, deadline: float) -> float:
         """Return for how many real seconds to wait for a deadline, unless something ends the wait."""
         return max(deadline - monotonic(), 0.0)
+
+    def to_reconnect_delay(self, seconds: float, is_first: bool) -> float:
+        """Return the real seconds to wait before subscribing again. ``is_first`` means that no try has failed yet."""
+        return seconds
 
 
 class Idle(NamedTuple):

@@ -6,7 +6,6 @@ import copy
 from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextvars import Context, ContextVar
 from functools import partial
-from time import monotonic
 from typing import Any, NamedTuple, TypedDict
 
 from typing_extensions import Unpack
@@ -22,6 +21,7 @@ from jmsish._api.arguments import (
     to_seconds,
 )
 from jmsish._api.producer import set_properties
+from jmsish._time import monotonic, read_offset
 from jmsish.app.bookkeeping import find_inherited, read_record
 from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.destination import Destination
@@ -165,11 +165,10 @@ class ListenerContext:
         state: A dict for this attempt, in which middleware can pass values to the handler.
         destination: The listener's destination, or None outside a worker.
         subscription: The name of the listener's subscription, or None.
-        deadline: The value of ``time.monotonic()`` at which the listener's ``time_limit`` ends, or None.
     """
 
     __slots__ = (
-        "_closed", "_copy", "_decode_error", "_message", "attempt", "deadline", "destination", "sent",
+        "_closed", "_copy", "_decode_error", "_message", "attempt", "_deadline", "destination", "sent",
         "state", "subscription", *_RUNTIME_SLOTS,
     )  # fmt: skip
 
@@ -190,7 +189,7 @@ class ListenerContext:
         self.state: dict[str, Any] = {}
         self.destination: Destination | None = None
         self.subscription: str | None = None
-        self.deadline: float | None = None
+        self._deadline: float | None = None
 
     @property
     def message(self) -> Message:
@@ -198,6 +197,15 @@ class ListenerContext:
         if self._copy is None:
             self._copy = copy.copy(self._message)
         return self._copy
+
+    @property
+    def deadline(self) -> float | None:
+        """The value of ``time.monotonic()`` at which the listener's ``time_limit`` ends, or None."""
+        return None if self._deadline is None else self._deadline + read_offset()
+
+    @deadline.setter
+    def deadline(self, value: float | None) -> None:
+        self._deadline = None if value is None else value - read_offset()
 
     def send(
         self, destination: Destination | str, body: Body = ..., *, json: object = ..., **options: Unpack[SendOptions]
@@ -264,8 +272,8 @@ class ListenerContext:
         self._waiting_since = monotonic()
 
     def _end_wait(self) -> None:
-        if self._waiting_since is not None and self.deadline is not None:
-            self.deadline += monotonic() - self._waiting_since
+        if self._waiting_since is not None and self._deadline is not None:
+            self._deadline += monotonic() - self._waiting_since
         self._waiting_since = None
 
     def _describe_wait(self, seconds: float) -> str:
@@ -275,7 +283,7 @@ class ListenerContext:
         return f"the database has not responded for {seconds:g} s"
 
     def _is_overdue(self, now: float) -> bool:
-        return self._waiting_since is None and self.deadline is not None and now > self.deadline
+        return self._waiting_since is None and self._deadline is not None and now > self._deadline
 
     def __getstate__(self) -> tuple[None, dict[str, Any]]:
         return None, {name: getattr(self, name) for name in ListenerContext.__slots__ if name not in _RUNTIME_SLOTS}

@@ -7,8 +7,9 @@ import math
 from collections.abc import Hashable
 from contextvars import Context, copy_context
 from functools import partial
-from time import monotonic
+from typing import Protocol
 
+from jmsish._time import monotonic
 from jmsish.app.bookkeeping import read_original_topic
 from jmsish.app.context import ListenerContext, OutgoingMessage, current_context
 from jmsish.app.dead_letters import (
@@ -43,6 +44,23 @@ _ASSUMED_AGE_MILLISECONDS = 3_600_000  # of a message without a timestamp
 _HALF_OPEN_MILLISECONDS = 1_200_000
 
 
+class JobMonitor(Protocol):
+    """What a test harness learns of each message. Any of the worker's threads may call it."""
+
+    def count_injected_failures(self, delivery: Delivery) -> int:
+        """Return how much of a delivery count the harness has caused."""
+
+    def on_delivery(self, job: Job) -> None: ...
+
+    def on_result(self, job: Job) -> None: ...
+
+    def on_handler_error(self, job: Job, error: Exception) -> None: ...
+
+    def on_wait(self, job: Job, decision: Decision) -> None: ...
+
+    def on_removal(self, job: Job, decision: Decision) -> None: ...
+
+
 class Job:
     """A received message, its listener, and what must be sent before it can be committed.
 
@@ -69,6 +87,7 @@ class Job:
     """A second dead letter in ``replacement``, for a queue, if a topic could drop the first one unnoticed."""
     _reply: OutgoingMessage | None = None
     reported_pause: str | None = None
+    _monitor: JobMonitor | None = None
     _key: Hashable = None
     """Set if the listener remembers this message."""
 
@@ -94,6 +113,9 @@ class Job:
                 self.progress.crashes = self.history.crashes
             else:
                 self._key = _identify(message, delivery)
+        if state.monitor is not None:
+            self._monitor = state.monitor
+            state.monitor.on_delivery(self)
 
     def _recall(self) -> None:
         """Take over the progress of another delivery. After a reconnect, its call can overlap this delivery."""
@@ -190,7 +212,7 @@ class Job:
         """Return the context and the context variables for a call of the handler."""
         context = self.context = self.create_context()
         if (time_limit := self.listener.settings.time_limit) is not None:
-            context.deadline = monotonic() + time_limit
+            context._deadline = monotonic() + time_limit
         variables = self.variables = copy_context()
         variables.run(current_context.set, context)
         return context, variables
@@ -218,6 +240,8 @@ class Job:
             self._reply = reply
         elif reply is not None:
             self.sends.append(reply)
+        if self._monitor is not None:
+            self._monitor.on_result(self)
 
     @property
     def is_repeat(self) -> bool:
@@ -227,6 +251,8 @@ class Job:
     def record_handler_error(self, error: Exception) -> None:
         is_undecodable = self.context is not None and error is self.context._decode_error
         self.failure = Failure(Cause.PERMANENT, error) if is_undecodable else self.listener.policy.classify(error)
+        if self._monitor is not None:
+            self._monitor.on_handler_error(self, error)
 
     def record_send_error(self, error: Exception) -> None:
         self.failure = classify_send(error)
@@ -278,8 +304,10 @@ class Job:
             self.removal = self.replacement = None
         self.progress.dead_letter = None if decision.action is Action.REQUEUE else self.removal
         # After retry_after, the message waits for its permit instead, like all others.
-        backs_off = decision.action in (Action.RETRY, Action.PAUSE) and failure.retry_after is None
-        self.backoff = decision.delay if backs_off else None
+        waits = decision.action in (Action.RETRY, Action.PAUSE)
+        self.backoff = decision.delay if waits and failure.retry_after is None else None
+        if waits and self._monitor is not None:
+            self._monitor.on_wait(self, decision)
         return decision
 
     def gives_up_on_send(self, now: float) -> bool:
@@ -307,6 +335,8 @@ class Job:
         else:
             self.replacement = self._create_dead_letters(decision)
         self.removal = decision
+        if self._monitor is not None:
+            self._monitor.on_removal(self, decision)
 
     def _create_dead_letters(self, decision: Decision) -> list[OutgoingMessage]:
         """Return the sends that store a dead letter. A topic stores it only if it has a subscription."""
@@ -367,6 +397,10 @@ def examine(
         counted, returns = count_returns(delivery)
         failures = counted if returns else failures
         counts_stops = not counted
+    if state.monitor is not None:  # a test's faults must not bring a message nearer to any limit
+        injected = state.monitor.count_injected_failures(delivery)
+        failures = max(failures - injected, 0)
+        returns = max(returns - injected, 0)
     sent_at = message.jms_timestamp
     since = sent_at - _HALF_OPEN_MILLISECONDS if sent_at else connection.wall_milliseconds() - _ASSUMED_AGE_MILLISECONDS
     is_younger = sent_at > (state.subscribed_at or sent_at)

@@ -10,6 +10,7 @@ import threading
 from bisect import bisect_left
 from collections import OrderedDict, deque
 from collections.abc import Hashable
+from typing import Any
 
 from jmsish.app.permits import CallPermits
 from jmsish.app.policy import Progress
@@ -32,6 +33,8 @@ class ListenerState:
         """When the first subscription began, in milliseconds since the epoch."""
         self.loss_count = 0
         """How many consumers have been lost."""
+        self.monitor: Any = None
+        """The ``JobMonitor`` of a test harness, if there is one."""
         self._lock = threading.Lock()
         self._progress: OrderedDict[Hashable, tuple[int, Progress]] = OrderedDict()
         self._acknowledged: OrderedDict[Hashable, tuple[int, Progress]] = OrderedDict()

@@ -14,6 +14,7 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context
 from types import TracebackType
 
+from jmsish._time import monotonic
 from jmsish.app import call_hook
 from jmsish.app.context import ListenerContext
 from jmsish.app.middleware import Pipeline, thread_traceback
@@ -85,11 +86,11 @@ class Lock:
     def acquire(self, timeout: float) -> bool:
         if self._lock.acquire(False):
             return True
-        deadline = time.monotonic() + timeout
+        deadline = monotonic() + timeout
         if not acquire_lock(self._turnstile, timeout):
             return False
         try:
-            return acquire_lock(self._lock, max(deadline - time.monotonic(), 0))
+            return acquire_lock(self._lock, max(deadline - monotonic(), 0))
         finally:
             self._turnstile.release()
 

@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Duration, to_positive_seconds, to_timeout
+from jmsish._harness import add_reporter, harnesses
 from jmsish.aio.concurrency import check_code, shield, sleep
 from jmsish.aio.worker.supervisor import UnitSupervisor
 from jmsish.aio.worker.unit import Observer
@@ -274,9 +275,12 @@ class Worker(Listeners):
         telemetry = resolve_telemetry(self._settings.target.options.tracing)
         if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
             telemetry.on_worker(self)
-        self._supervisor = UnitSupervisor(
-            self._settings, dispatchers, tuple(self._observers), self._has_peers, self._clock
-        )
+        harness = harnesses.get(self._settings.target.alternatives[0].peer)
+        clock = self._clock if harness is None else harness.timer_clock
+        self._supervisor = UnitSupervisor(self._settings, dispatchers, tuple(self._observers), self._has_peers, clock)
+        add_reporter(self._supervisor)
+        if harness is not None:
+            harness.add_worker(self._supervisor)
         self._supervisor.ready.set()
         return self._supervisor
 

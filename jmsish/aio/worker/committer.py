@@ -11,9 +11,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from time import monotonic
 from typing import Any
 
+from jmsish._time import monotonic
 from jmsish.aio.concurrency import Event
 from jmsish.aio.pool import CachingSession
 from jmsish.aio.worker.client import Client, check_delay, start_send, wait_for_outcome

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from time import monotonic
 
+from jmsish._time import monotonic
 from jmsish.aio.concurrency import Event, Semaphore, Task
 from jmsish.aio.pool import SharedConnection
-from jmsish.aio.worker.client import Client, close_without_waiting, has_output
+from jmsish.aio.worker.client import Client, close_without_waiting, has_output, may_use_broker
 from jmsish.aio.worker.sender import SharedSender
 from jmsish.aio.worker.subscriber import Subscriber, TooFewSessions
 from jmsish.aio.worker.subscription import warn_of_stranded_retries
@@ -85,6 +85,20 @@ class UnitSupervisor:
         """Say what keeps the worker from stopping."""
         jobs = [state.running or state.jobs[0] for unit in self.units if (state := unit.state()).jobs]
         return "waiting for " + (", ".join(f"{job.listener.name} on {job}" for job in jobs) or "the broker")
+
+    def describe_work(self, container_id: str) -> Iterator[str]:
+        """Say what each busy unit is doing, if the worker uses the broker with this container ID."""
+        if self.task.done() or not may_use_broker(self.connection, container_id):
+            return
+        for state in [unit.state() for unit in self.units]:
+            if (job := state.running) is not None:
+                yield f"{job.listener.name} is still running on {job}, after {state.running_for:.1f} s"
+            elif state.problem is not None:
+                yield f"a worker is waiting: {state.problem}"
+            elif state.jobs:
+                job = state.jobs[0]
+                awaited = "its next attempt" if job.needs_handler else "the broker to take its sends or its commit"
+                yield f"{job.listener.name} holds {job}, which waits for {awaited}"
 
     def read_idle(self) -> Idle | None:
         """Return until when the worker has nothing to do, or None if it has. With asyncio, call this on the loop."""

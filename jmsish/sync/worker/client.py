@@ -121,3 +121,9 @@ def close_without_waiting(shared: SharedConnection) -> None:
 def has_output(shared: SharedConnection) -> bool:
     """Return whether frames, such as an acknowledgement, have yet to be written."""
     return shared._connection is not None and shared._connection._core.output_size > 0
+
+
+def may_use_broker(shared: SharedConnection, container_id: str) -> bool:
+    """Return whether the broker with this container ID was the last to be reached, or none has been."""
+    remote = None if shared._connection is None else shared._connection._core.remote
+    return remote is None or remote.container_id == container_id

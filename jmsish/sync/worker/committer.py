@@ -12,9 +12,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
-from time import monotonic
 from typing import Any
 
+from jmsish._time import monotonic
 from jmsish.app.context import OutgoingMessage
 from jmsish.app.job import Job
 from jmsish.app.listener_state import ListenerState

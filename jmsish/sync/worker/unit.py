@@ -19,9 +19,9 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from operator import methodcaller
-from time import monotonic
 from typing import Any, NamedTuple, Protocol
 
+from jmsish._time import monotonic
 from jmsish.app.batching import BatchSizer
 from jmsish.app.clock import Clock, Idle
 from jmsish.app.context import ListenerContext
@@ -444,10 +444,11 @@ class Unit:
                         raise
                     if self._is_stopping():
                         break
-                    delay = min(2 * delay, _MAX_RECOVERY_DELAY) if self.reporter.problem else _MIN_RECOVERY_DELAY
+                    is_first = not self.reporter.problem
+                    delay = _MIN_RECOVERY_DELAY if is_first else min(2 * delay, _MAX_RECOVERY_DELAY)
                     self.reporter.on_consumer_error(error, self._state.loss_count if self._has_lost_consumer else None)
                     self.started.set()
-                    self._shared.stopping.wait(delay)
+                    self._shared.stopping.wait(self._shared.clock.to_reconnect_delay(delay, is_first))
         self.reporter.resume()
 
     def _consume(self) -> None:
