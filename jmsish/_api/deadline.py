@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from time import monotonic
 from typing import Any, TypeVar
 
+from jmsish._time import monotonic
 from jmsish.client.connection import ClientConnection
 from jmsish.client.operations import Procedure
 

@@ -16,9 +16,9 @@ import threading
 from collections import deque
 from contextlib import suppress
 from contextvars import Context, copy_context
-from time import monotonic
 
 from jmsish._logging import LOGGERS
+from jmsish._time import monotonic
 from jmsish.drivers.forks import in_child
 
 PATIENCE = 0.2

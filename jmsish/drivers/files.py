@@ -11,6 +11,8 @@ import time
 from collections.abc import Iterator
 from importlib.util import find_spec
 
+from jmsish._time import monotonic
+
 #: Seconds to wait for a lock file, which a crashed process may have left behind.
 LOCK_TIMEOUT = 10.0
 #: Seconds to retry a rename. Windows refuses one while a reader or a virus scanner has either file open.
@@ -86,12 +88,12 @@ def flush_to_disk(descriptor: int) -> None:
 
 def rename_file(source: str | os.PathLike[str], target: str | os.PathLike[str]) -> None:
     """Rename a file, replacing the target. A PermissionError names the target, since the source is often temporary."""
-    deadline = time.monotonic() + RENAME_TIMEOUT
+    deadline = monotonic() + RENAME_TIMEOUT
     while True:
         try:
             return os.replace(source, target)
         except PermissionError as error:
-            if time.monotonic() >= deadline:
+            if monotonic() >= deadline:
                 hint = "; close any program that has it open" if RENAME_TIMEOUT else ""
                 raise PermissionError(error.errno, f"{error.strerror}{hint}", os.fspath(target)) from error
         time.sleep(0.02)
@@ -118,8 +120,8 @@ def lock_for_update(path: str) -> Iterator[None]:
 
 
 def _create_lock_file(path: str) -> None:
-    deadline = time.monotonic() + LOCK_TIMEOUT
-    while time.monotonic() < deadline:
+    deadline = monotonic() + LOCK_TIMEOUT
+    while monotonic() < deadline:
         try:
             os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY))
             return

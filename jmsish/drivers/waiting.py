@@ -13,8 +13,9 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from concurrent.futures import TimeoutError as FutureTimeoutError
 from contextlib import suppress
-from time import monotonic
 from typing import Protocol, TypeVar
+
+from jmsish._time import monotonic
 
 T = TypeVar("T")
 

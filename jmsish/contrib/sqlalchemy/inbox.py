@@ -9,13 +9,13 @@ import asyncio
 import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from time import monotonic
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, QueuePool
 from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 
+from jmsish._time import monotonic
 from jmsish.app.context import ListenerContext
 from jmsish.app.policy import DependencyDown
 from jmsish.contrib.claim import PartlyCommitted, has_record

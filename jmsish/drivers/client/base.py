@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from time import monotonic
 
 from jmsish._clock import RealTimeDeadline
+from jmsish._time import monotonic
 from jmsish.drivers.interfaces import ClientCore, SteppedClock
 from jmsish.errors import ConnectionLostError, JMSError
 

@@ -10,9 +10,9 @@ import atexit
 import logging
 import weakref
 from collections.abc import Callable
-from time import monotonic
 from typing import Protocol
 
+from jmsish._time import monotonic
 from jmsish.drivers.forks import in_child
 
 _log = logging.getLogger("jmsish.client")

@@ -6,8 +6,8 @@ import logging
 import threading
 import weakref
 from collections.abc import Callable
-from time import monotonic
 
+from jmsish._time import monotonic
 from jmsish.drivers.threads import log_exception, start_daemon
 
 _log = logging.getLogger("jmsish.drivers")

@@ -7,9 +7,9 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable
-from time import monotonic
 from typing import Protocol
 
+from jmsish._time import monotonic
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.server.scheduler import NON_BLOCKING, ConnectionEntry, RoundRobin
 from jmsish.drivers.threads import log_exception

@@ -6,8 +6,8 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable
-from time import monotonic
 
+from jmsish._time import monotonic
 from jmsish.drivers.threads import log_exception, release
 from jmsish.drivers.transports.base import LOW_WATER
 from jmsish.errors import ConnectionLostError

@@ -12,9 +12,9 @@ import selectors
 import socket
 import sys
 from functools import partial
-from time import monotonic
 from types import BuiltinFunctionType
 
+from jmsish._time import monotonic
 from jmsish.drivers.waiting import wait_interruptibly
 
 #: Seconds between checks for input while a writer waits without ``poll``.

@@ -20,9 +20,9 @@ import sys
 import threading
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
-from time import monotonic
 from typing import Any
 
+from jmsish._time import monotonic
 from jmsish.drivers.threads import SpinWait, Wakeup
 from jmsish.drivers.transports.base import InputPending, LayerError, SendBlocked
 from jmsish.drivers.transports.layers import (
