@@ -2,17 +2,20 @@
 
 ::
 
-    def test_order_is_queued(jms_broker, jms_template):
-        jms_template.send("orders", json={"id": 7})
-        jms_broker.queue("orders").wait_for_depth(1)
+    @pytest.mark.jms_faults
+    def test_order_is_charged_once(jms_harness):
+        jms_harness.start(worker)
+        jms_harness.send("orders", json={"id": 7})
+        jms_harness.wait_until_idle()
+        assert charges() == [7]
 
 The mark ``jms_broker`` takes the keyword arguments of ``EmbeddedBroker``, and ``jms_connection`` those of ``connect``.
-The ``jms_aio_*`` fixtures require pytest-asyncio or AnyIO's plugin.
+``jms_faults`` repeats a test under each fault. The ``jms_aio_*`` fixtures require pytest-asyncio or AnyIO's plugin.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from dataclasses import replace
 from importlib import import_module
 from types import ModuleType
@@ -32,6 +35,7 @@ _LAZY_NAMES = {
 if TYPE_CHECKING:
     from jmsish.app.handlers import Handler
     from jmsish.app.routing import ListenerSettings
+    from jmsish.testing.system import System
 else:
 
     def __getattr__(name):
@@ -47,6 +51,7 @@ MARKS = {
     "jms_broker": "arguments of EmbeddedBroker for the fixture jms_broker (config=..., clock=...)",
     "jms_connection": "arguments of jmsish.connect for the fixture jms_connection (prefetch=..., client_id=...)",
 }
+_FAULTS = ("none", "before_commit", "after_commit", "duplicate")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -60,6 +65,20 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     for name, meaning in MARKS.items():
         config.addinivalue_line("markers", f"{name}(**arguments): {meaning}")
+    config.addinivalue_line(
+        "markers",
+        f"jms_faults(*faults): run a jms_harness test for each of {', '.join(_FAULTS)}, or for none and these",
+    )
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    mark = metafunc.definition.get_closest_marker("jms_faults")
+    if mark is None or "_jms_system" not in metafunc.fixturenames:
+        return
+    for wrong in [*(fault for fault in mark.args if fault not in _FAULTS), *(f"{name}=" for name in mark.kwargs)]:
+        expected = ", ".join(map(repr, _FAULTS))
+        pytest.fail(f"the jms_faults mark of {metafunc.definition.name} takes {expected}, not {wrong!r}", pytrace=False)
+    metafunc.parametrize("_jms_system", list(dict.fromkeys(("none", *(mark.args or _FAULTS)))), indirect=True)
 
 
 @pytest.hookimpl(trylast=True)  # after skip marks have been applied
@@ -68,6 +87,34 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     for mark in item.own_markers:
         if mark.name in MARKS and "jms_broker" not in getattr(item, "fixturenames", ()):
             pytest.fail(f"the {mark.name} mark has no effect: add a jms_* fixture to the test", pytrace=False)
+        if mark.name == "jms_faults" and "_jms_system" not in getattr(item, "fixturenames", ()):
+            pytest.fail("the jms_faults mark has no effect: add jms_harness or jms_aio_harness to the test", False)
+
+
+def _find_fixture(item: pytest.Item, name: str) -> Any:
+    return (getattr(item, "funcargs", None) or {}).get(name)
+
+
+@pytest.hookimpl(trylast=True)  # after the test, and so only if it has passed
+def pytest_runtest_call(item: pytest.Item) -> None:
+    __tracebackhide__ = True
+    system = _find_fixture(item, "_jms_system")
+    if system is not None and (reason := system.record.explain_missing_fault()) is not None:
+        pytest.skip(reason)
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+    outcome = yield
+    if (system := _find_fixture(item, "_jms_system")) is None:
+        return
+    report = outcome.get_result()
+    if report.failed:
+        report.sections.insert(0, ("jmsish timeline", system.record.render()))
+    if report.when == "call":
+        # The last finalizer runs first, so no handler outlives the database or the mocks of another fixture.
+        for harness in filter(None, (_find_fixture(item, "jms_harness"), _find_fixture(item, "jms_aio_harness"))):
+            item.addfinalizer(harness._stop_parts)
 
 
 def _mark_arguments(request: pytest.FixtureRequest, name: str) -> dict[str, Any]:
@@ -88,8 +135,46 @@ def jms_broker(request: pytest.FixtureRequest) -> Iterator[jmsish.EmbeddedBroker
 
     Queues are created on first use. To assert that a queue stays empty, create it first with ``declare_queue``.
     """
+    if "_jms_system" in request.fixturenames:
+        yield request.getfixturevalue("_jms_system").broker
+        return
     with jmsish.EmbeddedBroker(**_mark_arguments(request, "jms_broker")) as broker:
         yield broker
+
+
+@pytest.fixture
+def _jms_system(request: pytest.FixtureRequest) -> Iterator[System]:
+    """The broker and clock of a harness. They exist before any other fixture connects, and until all have closed."""
+    from jmsish.testing.system import System
+
+    fault = getattr(request, "param", None)
+    if fault is None and request.node.get_closest_marker("jms_faults"):
+        advice = "name jms_harness as an argument of a test function; in a TestCase, use Harness(fault=...)"
+        pytest.fail(f"the jms_faults mark cannot repeat this test: {advice}", pytrace=False)
+    with System(fault, _mark_arguments(request, "jms_broker")) as system:
+        yield system
+
+
+def _harness_options(request: pytest.FixtureRequest, system: System, broker: jmsish.EmbeddedBroker) -> dict[str, Any]:
+    if broker is not system.broker:
+        advice = "configure it with the jms_broker mark, and name the harness as an argument of the test"
+        pytest.fail(f"the harness needs its own jms_broker, but this test has another: {advice}", pytrace=False)
+    options = _mark_arguments(request, "jms_connection")
+    options.pop("client_id", None)  # only one connection can have it
+    return options
+
+
+@pytest.fixture
+def jms_harness(
+    request: pytest.FixtureRequest, _jms_system: System, jms_broker: jmsish.EmbeddedBroker
+) -> Iterator[jmsish.testing.Harness]:
+    """A ``jmsish.testing.Harness``, which runs your workers, relays and templates on this test's broker.
+
+    The other fixtures share its broker and clock. ``@pytest.mark.jms_faults`` repeats the test under faults.
+    """
+    options = _harness_options(request, _jms_system, jms_broker)
+    with jmsish.testing.Harness._for_system(_jms_system, options) as harness:
+        yield harness
 
 
 @pytest.fixture
@@ -167,7 +252,13 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     if plugins.has_plugin("asyncio") or plugins.has_plugin("pytest_asyncio.plugin"):
         fixture = import_module("pytest_asyncio").fixture  # its strict mode ignores ordinary fixtures
     fixtures = ModuleType("jmsish_async_fixtures")
-    for function in (jms_aio_connection, jms_aio_session, jms_aio_transacted_session, jms_aio_template):
+    for function in (
+        jms_aio_connection,
+        jms_aio_session,
+        jms_aio_transacted_session,
+        jms_aio_template,
+        jms_aio_harness,
+    ):
         setattr(fixtures, function.__name__, fixture(function))
     plugins.register(fixtures)
 
@@ -194,3 +285,12 @@ async def jms_aio_template(request: pytest.FixtureRequest, jms_url: str) -> Asyn
     """The asyncio version of ``jms_template``."""
     async with jmsish.aio.JMSTemplate(jms_url, **_mark_arguments(request, "jms_connection")) as template:
         yield template
+
+
+async def jms_aio_harness(
+    request: pytest.FixtureRequest, _jms_system: System, jms_broker: jmsish.EmbeddedBroker
+) -> AsyncIterator[jmsish.testing.AsyncHarness]:
+    """The asyncio version of ``jms_harness``."""
+    options = _harness_options(request, _jms_system, jms_broker)
+    async with jmsish.testing.AsyncHarness._for_system(_jms_system, options) as harness:
+        yield harness

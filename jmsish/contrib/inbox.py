@@ -11,13 +11,13 @@ import hashlib
 import json
 import logging
 import re
-import time
 from collections.abc import Callable
 from typing import Any
 from uuid import UUID
 
 from typing_extensions import Self
 
+from jmsish._time import monotonic
 from jmsish.app.bookkeeping import is_replayed, read_original_id
 from jmsish.app.context import ListenerContext, ListenerFacts, Outcome
 from jmsish.app.handlers import create_reply
@@ -27,7 +27,7 @@ from jmsish.app.policy import DependencyDown
 from jmsish.contrib.claim import Claim, PartlyCommitted, may_update
 from jmsish.contrib.rows import create_row
 from jmsish.contrib.sql import SQL, find_table_without_transactions
-from jmsish.contrib.storage import State, describe_error, now_milliseconds
+from jmsish.contrib.storage import State, describe_error, real_milliseconds
 from jmsish.contrib.table_access import TableAccess
 from jmsish.destination import Destination
 from jmsish.errors import DeadLetter, IllegalStateError
@@ -127,7 +127,7 @@ class Inbox(InboxMiddleware):
             key, earlier_key = inbox_key(*parts, client_id, listener.type if is_typed else None), key
         # A later attempt of a replayed message could find the claim that the replay itself has left.
         is_replay = context.attempt == 1 and is_replayed(context._message, destination)
-        claim = Claim(key, now_milliseconds() + int(retention * 1000), is_replay)
+        claim = Claim(key, real_milliseconds() + int(retention * 1000), is_replay)
         return Attempt(context, claim, earlier_key, self._warn_once, self._switching_listeners)
 
     def _warn_once(self, text: str) -> None:
@@ -150,7 +150,7 @@ class Inbox(InboxMiddleware):
 
     @property
     def _is_table_check_due(self) -> bool:
-        return time.monotonic() >= self._check_tables_at
+        return monotonic() >= self._check_tables_at
 
     def _check_tables(self, sql: SQL, state: State) -> None:
         """Raise unless the tables can hold a claim, and warn if no relay is running. This is due once a minute."""
@@ -164,8 +164,8 @@ class Inbox(InboxMiddleware):
                 "transaction can be skipped after a crash or in a replay: grant UPDATE and DELETE on that table"
             )
         is_first = self._is_table_check_due  # concurrent handlers may all have made the check
-        self._check_tables_at = time.monotonic() + _TABLE_CHECK_INTERVAL
-        if is_first and state.lease_until < now_milliseconds():
+        self._check_tables_at = monotonic() + _TABLE_CHECK_INTERVAL
+        if is_first and state.lease_until < real_milliseconds():
             _log.warning("no outbox relay is running: what handlers send under the inbox waits until one is started")
 
 

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
+from jmsish._harness import read_outbox_time
 from jmsish._logging import escape_controls
 from jmsish.contrib.delayed_rows import due_time
 from jmsish.errors import IllegalStateError
@@ -22,6 +23,12 @@ _T = TypeVar("_T")
 
 
 def now_milliseconds() -> int:
+    """Return the time for messages, which is virtual while a test harness runs."""
+    return int(read_outbox_time() * 1000)
+
+
+def real_milliseconds() -> int:
+    """Return the time for leases and inbox records, which may outlast a test."""
     return int(time.time() * 1000)
 
 

@@ -52,6 +52,7 @@ from jmsish.embedded.views import ExchangeView, QueueView
 from jmsish.engine.selection import resolve_engine
 from jmsish.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsish.freezing import Freeze, Name, change, current_owner, name_of
+from jmsish.sasl.scram import load_scram_library
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -141,6 +142,7 @@ class EmbeddedBroker:
         self._listeners: dict[Listener, Callable[[], Listener]] = {}
         """Each listener, with a function that opens it again on the same port."""
         self._running = False
+        self._on_new_core: Callable[[Broker], None] | None = None
         self._lifecycle_lock = threading.RLock()  # serialises start, stop and listen
         try:
             self._prepare()
@@ -148,10 +150,14 @@ class EmbeddedBroker:
             if not isinstance(config, (str, os.PathLike)):
                 raise
             raise error.in_file(os.fspath(config)) from error
+        if self._core.authentication.is_required or self._core.config.router.is_router:
+            load_scram_library()  # a login would import it under the broker's lock
 
     def _prepare(self) -> None:
         """Create the broker or router, its driver and the users file reader. Each start after a stop needs new ones."""
         self._core, self._driver = self._create_core(BrokerConfig.from_mapping(self._config))
+        if self._on_new_core is not None:
+            self._on_new_core(self._broker)
         self._driver.tasks.dial = Dialer(self._driver, self._sockets).dial
         self._reactor: SocketReactor | None = None
         self._certificates: list[ServerCertificates] = []
@@ -183,6 +189,11 @@ class EmbeddedBroker:
                 )
             core = create_broker(self._name, config, **options)
         return core, BrokerDriver(core, name=self._name, clock=self._clock)
+
+    def _instrument(self, function: Callable[[Broker], None]) -> None:
+        """Let a test harness prepare the broker's state machine, now and before each restart."""
+        self._on_new_core = function
+        function(self._broker)
 
     def _set_file_users(self, users: Mapping[str, User]) -> None:
         self._call(lambda: self._core.authentication.set_file_users(users))

@@ -9,9 +9,9 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from time import monotonic
 from typing import Final, TypeVar
 
+from jmsish._time import monotonic
 from jmsish.broker.persistence.journal import Batch
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.store_records import Changes, StoredState, StoreError

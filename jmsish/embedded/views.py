@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
+from jmsish._time import monotonic
 from jmsish.broker.config.bindings import Binding
 from jmsish.broker.config.settings import ExchangeSettings, QueueSettings
 from jmsish.broker.exchanges.changeset import BindingSpec
@@ -15,8 +16,9 @@ from jmsish.broker.management.views import QueueView as BrokerQueueView
 from jmsish.broker.queues.queue import Queue as BrokerQueue
 from jmsish.broker.server.broker import Broker
 from jmsish.codec.message import Reader
-from jmsish.destination import Queue
+from jmsish.destination import Destination, Queue
 from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.embedded.diagnosis import describe_state
 from jmsish.errors import InvalidDestinationError, MessageFormatError, OperationTimeoutError
 from jmsish.freezing import Freeze, Name, change, check_seconds, name_of, named_items
 from jmsish.message import BytesMessage, Message, decode_message
@@ -144,7 +146,8 @@ class QueueView:
             timeout: Longest wait, in real seconds even with a virtual clock. 0 checks once; None has no limit.
 
         Raises:
-            OperationTimeoutError: The timeout expired. The message gives the last depth seen.
+            OperationTimeoutError: The timeout expired. The error lists the queues that hold messages, the reasons of
+                dead letters, and the handlers that are running.
             InvalidDestinationError: The queue was deleted.
             ValueError: ``depth`` or ``timeout`` is negative.
             TypeError: ``depth`` is not an int, or ``timeout`` is not a number.
@@ -153,17 +156,18 @@ class QueueView:
             raise TypeError(f"depth must be an int, not {type(depth).__name__}")
         if depth < 0:
             raise ValueError(f"depth must be 0 or more, not {depth}")
-        limit, started = check_seconds(timeout, "timeout"), time.monotonic()
+        limit, started = check_seconds(timeout, "timeout"), monotonic()
         while True:  # Polling keeps notification out of the broker's per-message path.
             current = self.depth
             if self.is_deleted:
                 raise InvalidDestinationError(f"cannot wait for the queue {self.name!r}: it was deleted")
             if current == depth:
                 return
-            if limit is not None and time.monotonic() - started >= limit:
+            if limit is not None and monotonic() - started >= limit:
                 raise OperationTimeoutError(
                     f"the queue {self.name!r} did not reach depth {depth} within {limit:g} s: "
                     f"its depth is {current} ({self.acquired} unacknowledged)"
+                    + describe_state(self._driver, cast(Broker, self._driver._broker))
                 )
             time.sleep(_POLL_SECONDS)
 
@@ -178,7 +182,7 @@ class QueueView:
         """
         payloads = self._driver.call(lambda: self._view.payloads(acquired, self._driver.read_bodies))
         queue = Queue(self.name)
-        return (_decode(payload, queue) for payload in payloads)
+        return (decode_payload(payload, queue) for payload in payloads)
 
     def purge(self) -> int:
         """Remove the available messages and return their number. Acquired messages stay."""
@@ -416,8 +420,9 @@ def _view_repr(view: QueueView | ExchangeView, driver: BrokerDriver) -> str:
     return driver.call(lambda: repr(view._view))
 
 
-def _decode(payload: bytes, queue: Queue) -> Message:
+def decode_payload(payload: bytes, destination: Destination) -> Message:
+    """Decode a message. One that is malformed becomes a BytesMessage of its raw encoding."""
     try:
-        return decode_message(Reader().read(payload)[0], queue)
+        return decode_message(Reader().read(payload)[0], destination)
     except (ValueError, MessageFormatError):
         return BytesMessage(payload)

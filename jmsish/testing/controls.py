@@ -6,19 +6,10 @@ import math
 import threading
 import time
 import weakref
-from typing import Any, Protocol
+from datetime import timedelta
+from typing import Protocol
 
-
-def cut(connection: Any) -> None:
-    """Drop a connection's transport without a close handshake, as a network failure would.
-
-    Pending calls raise ``ConnectionLostError``, unless the connection uses failover. Prefetched messages are dropped,
-    and the broker requeues all unsettled messages.
-
-    Args:
-        connection: A threaded or asyncio connection.
-    """
-    connection._driver.cut()
+from jmsish.testing.cuts import cut as cut
 
 
 class ClockListener(Protocol):
@@ -52,17 +43,19 @@ class VirtualClock:
     def __call__(self) -> float:
         return self._now
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: float | timedelta) -> None:
         """Move the clock forward, running timers in this thread.
 
         The clock stops at each deadline on the way, so a timer that another timer starts also runs on time.
 
         Args:
-            seconds: The amount of time to add.
+            seconds: The amount of time to add, which may be a ``timedelta``.
 
         Raises:
             ValueError: ``seconds`` is negative or not finite.
         """
+        if isinstance(seconds, timedelta):
+            seconds = seconds.total_seconds()
         if isinstance(seconds, bool) or not isinstance(seconds, (int, float)):
             raise TypeError(f"advance() requires a number of seconds, not {seconds!r}")
         if not 0 <= seconds < math.inf:
@@ -70,6 +63,11 @@ class VirtualClock:
         with self._lock:
             self._target += seconds
             target = self._target
+        self._advance_to(target)
+
+    def _advance_to(self, target: float) -> None:
+        with self._lock:
+            self._target = max(self._target, target)
         while True:
             arrived = self._step_towards(target)
             for listener in self._subscribed():

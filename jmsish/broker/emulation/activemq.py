@@ -101,10 +101,13 @@ class ActiveMQNodes(EmulatedNodes):
             self._bind_to_virtual_topic(queue)
         return queue
 
-    def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
+    def _move_to(
+        self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None
+    ) -> bytes | None:
         """Discard a non-persistent message instead of moving it to ActiveMQ.DLQ, as ActiveMQ does by default."""
         if name != self.emulation.queue_defaults.dead_letter or (entry.payload and is_persistent(entry.payload)):
-            super()._move_to(queue, entry, name, reason, error)
+            return super()._move_to(queue, entry, name, reason, error)
+        return None
 
     def _bind_to_virtual_topic(self, queue: Queue) -> None:
         if match := _VIRTUAL_TOPIC_QUEUE.fullmatch(queue.name):

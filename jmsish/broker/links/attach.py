@@ -418,7 +418,7 @@ def _attach_incoming(connection: LinkHost, link: Link) -> IncomingLink:
     link.snd_settle_mode = link.remote_snd_settle_mode
     link.rcv_settle_mode = link.remote_rcv_settle_mode
     queue, topic = (None, node) if isinstance(node, Topic) else (node, None)
-    incoming = IncomingLink(connection, link, queue, topic)
+    incoming = connection.incoming_link_class(connection, link, queue, topic)
     incoming.created_node = created
     incoming.unroutable = None if queue is not None else _unroutable_policy(target)
     if request_node is not None:

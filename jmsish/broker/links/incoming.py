@@ -145,8 +145,9 @@ class IncomingLink:
     """A link on which the broker receives messages."""
 
     __slots__ = (
-        "_blocked_on", "_connection", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second", "_store",
-        "_storing", "created_node", "ended", "memory", "parked", "parked_count", "queue", "sink", "topic", "unroutable",
+        "_blocked_on", "_connection", "_intercepts", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second",
+        "_store", "_storing", "created_node", "ended", "memory", "parked", "parked_count", "queue", "sink", "topic",
+        "unroutable",
     )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link, queue: Queue | None, topic: Topic | None = None) -> None:
@@ -157,6 +158,8 @@ class IncomingLink:
         self._needs_top_up = False
         self.memory = connection.broker.memory
         self._store = connection.broker.store
+        self._intercepts = self._store is not None
+        """Whether :meth:`_send_through_store` must see each message that is sent outside a transaction."""
         self._storing = 0
         """How many messages wait for the store. While any do, later ones wait too, to keep the link's order."""
         self._recent: tuple[Queue, ...] = ()
@@ -281,7 +284,7 @@ class IncomingLink:
             return
         if delivery.remote_state is not None:
             self._post_with_state(target, arrival, delivery)
-        elif self._store is None or not self._send_through_store(target, arrival, delivery):
+        elif not self._intercepts or not self._send_through_store(target, arrival, delivery):
             if isinstance(arrival, int):
                 target.append(payload, arrival)
             else:

@@ -116,6 +116,7 @@ class LinkHost(PolicySubject, AddressSubject, Protocol):
 
     container_id: str
     control_link_class: type[ControlLink]
+    incoming_link_class: type[IncomingLink]
     outgoing_link_class: type[OutgoingLink]
     uses_store: bool
     ended: bool

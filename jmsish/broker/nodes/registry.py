@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from secrets import token_hex
 from typing import Any, Final
@@ -56,6 +56,8 @@ class NodeRegistry:
     """All queues by name, and the exchanges and subscriptions that lead to them."""
 
     subscriptions_class: type[Subscriptions] = Subscriptions
+    on_dead_letter: Callable[[str, bytes, str, str, bytes | None], None] | None = None
+    """For a test harness. It gets the queue, the message, the reason, the target and the dead letter, if any."""
 
     def __init__(self, config: BrokerConfig, host: NodeHost) -> None:
         self.queues: dict[str, Queue] = {}
@@ -206,22 +208,32 @@ class NodeRegistry:
         Drop the message if the queue has no dead-letter queue or is its own.
         """
         # Copy before removing, so that an interrupt in between cannot lose a stored message.
-        self._move_to(queue, entry, queue.settings.dead_letter, reason, error)
+        self._dispose_of(queue, entry, queue.settings.dead_letter, reason, error)
         entry.state = ACQUIRED
         queue.archive(entry)
         queue.dead_lettered += 1
 
     def forward_expired(self, queue: Queue, entry: Entry) -> None:
         """Move an expired, already removed message to the expiry address, if there is one."""
-        self._move_to(queue, entry, queue.settings.expiry_address, EXPIRED, None)
+        self._dispose_of(queue, entry, queue.settings.expiry_address, EXPIRED, None)
 
-    def _move_to(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
+    def _dispose_of(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
+        letter = self._move_to(queue, entry, name, reason, error)
+        if self.on_dead_letter is not None:
+            self.on_dead_letter(queue.name, entry.payload, reason, name, letter)
+
+    def _move_to(
+        self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None
+    ) -> bytes | None:
+        """Add a dead letter to the named queue, and return it. Return None if the message is dropped instead."""
         if not name or name == queue.name or queue.deleted or not entry.payload:
-            return
+            return None
         target, message = self.move_target(name), Arrival(entry.payload, entry.block.level.priority, entry.history)
         letter = dead_letter(queue.name, message, reason, error, self._host.now(), *self.describe_source(queue))
         self.mark_dead_letter(letter, queue.name)
+        payload = letter.payload
         target.add(letter)
+        return payload
 
     def mark_dead_letter(self, letter: Arrival, queue_name: str) -> None:
         """Do nothing. An emulation adds what its product records about a dead letter's queue."""

@@ -255,6 +255,11 @@ class Journal:
 
     # --- called by the driver
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether the driver has completed every batch, and no work has come since."""
+        return self._idle
+
     def retry_moves(self) -> None:
         """Try the postponed moves again, because there may be space by now."""
         if self.moves.quota == 0:

@@ -11,7 +11,7 @@ import logging
 import platform
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.config.remote_hosts import host_of
 from jmsish.broker.links.authorization import SESSION_DISALLOWED, record_session_denied
@@ -76,8 +76,8 @@ class ClosedLink(Protocol):
 class BaseConnection:
     """A server-side connection without I/O: it consumes bytes and produces bytes and deadlines."""
 
-    handlers: ClassVar[Mapping[int, Callable[..., None]]]
-    """The handler for each type of engine event."""
+    handlers: Mapping[int, Callable[..., None]]
+    """The handler for each type of engine event. The class sets it, and a test's tap may replace it."""
     broker: ConnectionOwner
     is_busy = False
     """Whether the driver should hold back further input, because earlier input is still being processed or stored."""

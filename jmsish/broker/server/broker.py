@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import count, islice
 from sys import maxsize
-from typing import Any
+from typing import Any, Protocol
 
 from jmsish._version import VERSION
 from jmsish.broker.common.downloads import Downloads
@@ -77,6 +77,12 @@ _BLOCKS_PER_MESSAGE = 8
 _log = logging.getLogger("jmsish.broker")
 
 
+class ConnectionTap(Protocol):
+    """Observes or disturbs connections for ``jmsish.testing``."""
+
+    def attach(self, connection: ServerConnection) -> None: ...
+
+
 class Broker:
     """The queues, exchanges, connections and timers of one broker.
 
@@ -89,6 +95,7 @@ class Broker:
     high_water = HIGH_WATER
     connection_class: type[ServerConnection] = ServerConnection
     settlement_class: type[Settlement] = Settlement
+    tap: ConnectionTap | None = None
 
     def __init__(
         self,
@@ -102,6 +109,7 @@ class Broker:
         stored: StoredState | None = None,
     ) -> None:
         self.name = name
+        self.container_id = f"jmsish-broker-{name}"
         self.config = BrokerConfig.from_mapping(config)
         self.now = clock
         self._backend = load_backend(engine)
@@ -180,7 +188,7 @@ class Broker:
         )
         engine = engine_class()(
             server=True,
-            container_id=f"jmsish-broker-{self.name}",
+            container_id=self.container_id,
             limits=self._engine_limits,
             backend=self._backend,
             sasl=sasl,
@@ -196,6 +204,8 @@ class Broker:
             return connection
         denials.connections_current += 1
         self._connections[connection] = None
+        if self.tap is not None:
+            self.tap.attach(connection)
         return connection
 
     def _open_fields(self) -> dict[str, Any]:
@@ -465,6 +475,9 @@ class Broker:
 
     def opened(self, connection: ServerConnection) -> None:
         self._containers.setdefault(connection.container_id, []).append(connection)
+
+    def accepted_connections(self) -> list[ServerConnection]:
+        return list(self._connections)
 
     def opened_connections(self) -> list[ServerConnection]:
         return [connection for group in self._containers.values() for connection in group]

@@ -29,6 +29,7 @@ from jmsish.broker.queues.entries import Entry
 from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
+from jmsish.broker.queues.settlement import Settlement
 from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.broker.server.uploads import UPLOAD_BYTES
 from jmsish.codec.states import AmqpError, TransactionalState
@@ -129,6 +130,7 @@ class ServerConnection(BaseConnection):
 
     broker: Broker
     control_link_class: type[ControlLink] = ControlLink
+    incoming_link_class: type[IncomingLink] = IncomingLink
 
     def __init__(self, broker: Broker, engine: Engine, number: int, identity: str | None, peer: str) -> None:
         super().__init__(engine, number, identity, peer)
@@ -570,6 +572,23 @@ class ServerConnection(BaseConnection):
         self.downloading.clear()
         self.broker.uploads.update(self, search=False)
         self.broker.forget(self)
+
+    def sever(self, settlement: Settlement) -> None:
+        """Lose the connection in the middle of its input, with all unwritten output, as a test's fault requires.
+
+        ``settlement`` takes the broker's place for the messages that the connection holds.
+        """
+        broker = self.broker
+        usual, broker.settlement = broker.settlement, settlement
+        try:
+            self.drop_batch()
+            self.end()
+        finally:
+            broker.settlement = usual
+        self.engine.receive_eof()
+        while self.engine.take_output():
+            pass
+        self.schedule_output()
 
     def drop_batch(self) -> None:
         """Discard the engine events not yet handled.

@@ -27,6 +27,7 @@ from jmsish.contrib.storage import (
     now_milliseconds,
     split_identities,
 )
+from jmsish.errors import IllegalStateError
 
 _IS_ORDINARY, _IS_DELAYED = Q(id__gte=FIRST_ORDINARY_ID), Q(id__lt=FIRST_ORDINARY_ID)
 _IS_MARKED = Q(error__startswith=MARK)
@@ -48,6 +49,20 @@ class ModelStorage:
         self._outbox = OutboxMessage.objects.using(database)
         self._state = OutboxState.objects.using(database)
         self._cleanup = ExitStack()
+
+    def check_test_database(self) -> None:
+        """Refuse a test whose data the relay's thread could not read. Call this in the test's thread."""
+        connection = connections[self.name]
+        if any(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
+            raise IllegalStateError(
+                "this test never commits, so the relay and the worker cannot see its data: use TransactionTestCase "
+                "instead of TestCase, or django_db(transaction=True)"
+            )
+        if connection.vendor == "sqlite" and connection.is_in_memory_db():
+            raise IllegalStateError(
+                "threads cannot wait for each other's locks in an in-memory SQLite database: "
+                f'add "TEST": {{"NAME": "test.db"}} to DATABASES[{self.name!r}]'
+            )
 
     def connect(self, deadlines: Deadlines) -> None:
         connection = self._connection = connections[self.name]  # this thread's own

@@ -13,11 +13,14 @@ from typing import Literal
 from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Duration, check_integer, to_positive_seconds
+from jmsish._harness import harnesses
+from jmsish.app.clock import Clock
 from jmsish.app.default_url import create_settings, describe_url, require_url
 from jmsish.app.relay_health import RelayHealth
 from jmsish.app.settings import ConnectKeywords
 from jmsish.app.signals import StopSignals
 from jmsish.contrib.relay.group_sender import GroupSender
+from jmsish.contrib.relay.harness_loop import HarnessRelayLoop
 from jmsish.contrib.relay.lease import MAX_LEASE
 from jmsish.contrib.relay.loop import RelayLoop, RelaySettings
 from jmsish.contrib.relay.sender import OrderedSender, RowSender
@@ -143,11 +146,19 @@ class Relay:
         if error is not None:
             raise error
 
+    @property
+    def _is_running(self) -> bool:
+        return self._loop is not None and not (self._loop.task.done() or self._loop.is_abandoned)
+
     def _launch(self) -> RelayLoop:
-        if self._loop is not None and not (self._loop.task.done() or self._loop.is_abandoned):
+        if self._is_running:
             raise IllegalStateError("the relay is already running")
         self._settings = replace(self._settings, connection=require_url(self._settings.connection))
-        self._loop = RelayLoop(self._open_storage, self._settings)
+        harness = harnesses.get(self._settings.connection.target.alternatives[0].peer)
+        if harness is None:
+            self._loop = RelayLoop(self._open_storage, self._settings, Clock())
+        else:
+            self._loop = HarnessRelayLoop(self._open_storage, self._settings, harness)
         return self._loop
 
     def __enter__(self) -> Self:

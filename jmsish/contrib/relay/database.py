@@ -12,13 +12,13 @@ is used.
 from __future__ import annotations
 
 import queue
-import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeVar
 
+from jmsish._time import monotonic
 from jmsish.contrib.storage import Deadlines, Storage
 from jmsish.sync.concurrency import Task
 
@@ -80,7 +80,7 @@ class Database:
 
     def _connect(self) -> _ConnectionThread:
         if not any(login.done() for login in self._logins) and self._may_open_another():
-            self._opened_at = time.monotonic()
+            self._opened_at = monotonic()
             connection = _ConnectionThread(self._open_storage(), self._deadlines)
             self._logins[connection.login] = connection
         if not self._logins:
@@ -97,7 +97,7 @@ class Database:
         """Slow down the attempts during a long silence, because each call that hangs keeps a thread and a socket."""
         self._closing = [task for task in self._closing if not task.done()]
         excess = len(self._closing) + len(self._logins) - _TOLERATED_HANGING_CALLS
-        return excess <= 0 or time.monotonic() >= self._opened_at + (excess + 1) * self._timeout
+        return excess <= 0 or monotonic() >= self._opened_at + (excess + 1) * self._timeout
 
     def _abandon_logins(self) -> None:
         while self._logins:

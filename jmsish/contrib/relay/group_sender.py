@@ -16,12 +16,12 @@ it fails there too.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from jmsish._api.arguments import to_destination
+from jmsish._time import monotonic
 from jmsish.app.settings import ConnectionSettings
 from jmsish.client.operations import Procedure
 from jmsish.client.producer import ClientProducer
@@ -71,7 +71,7 @@ class GroupSender(RowSender):
         self.collect()
         try:
             self._check_blocked()
-            now = time.monotonic()
+            now = monotonic()
             yielding = [state for state in self._states.values() if now < state.yields_until]
             skipped = [name for name, state in self._states.items() if state.is_blocked or now < state.yields_until]
             rows = self._source.read(Selection(skipped=skipped), self._source.batch_size)
@@ -91,8 +91,23 @@ class GroupSender(RowSender):
     def finish(self) -> None:
         stop_by = self._source.stop_by or 0.0
         while any(state.unconfirmed for state in self._states.values()):
-            if not self._receive_outcome(min(stop_by - time.monotonic(), 3600.0)):
+            if not self._receive_outcome(min(stop_by - monotonic(), 3600.0)):
                 return
+
+    def retry_refused(self) -> bool:
+        self.collect()
+        if any(state.unconfirmed for state in self._states.values()):
+            return False
+        self._next_retry_at = 0.0
+        for state in self._states.values():
+            state.retry_at = 0.0
+            state.has_refused_retry = False
+        return True
+
+    @property
+    def is_settled(self) -> bool:
+        blocked = [state for state in self._states.values() if state.is_blocked]
+        return all(state.has_refused_retry and not state.unconfirmed for state in blocked)
 
     def _send(self, rows: Sequence[Row], skipped: Sequence[str]) -> None:
         """Send as many of the rows as one time slice allows."""
@@ -107,23 +122,23 @@ class GroupSender(RowSender):
                 self._send_pipelined(time_slice, may_have_more=len(rows) == self._source.batch_size)
         finally:
             self._slice = None
-            time_slice.end(yield_until=time.monotonic() + SLICE_SECONDS)
+            time_slice.end(yield_until=monotonic() + SLICE_SECONDS)
         self.collect()  # outcomes that arrive during a time slice do not wake the relay, so take them now
         # A transaction that sends to a full queue can delay every destination until it times out. Avoid a second one.
         for state in failed:
             if state.is_blocked:
-                state.unbatched_until = time.monotonic() + _UNBATCHED_SECONDS
+                state.unbatched_until = monotonic() + _UNBATCHED_SECONDS
 
     def _send_large_groups(self, time_slice: TimeSlice, rows: Sequence[Row]) -> list[DestinationState]:
         """Send the rows of the destinations with large groups in a transaction. Return them if that fails."""
-        start = time.monotonic()
+        start = monotonic()
         large = time_slice.find_groups_above(_MAX_PIPELINED_GROUP)
         states = {name: self._states[name] for name in large if start >= self._states[name].unbatched_until}
         if states and not self._send_batch([row for row in rows if row.destination in states], _require_credit):
             return list(states.values())
         for name, state in states.items():
             time_slice.remove(name)
-            if (now := time.monotonic()) > start + SLICE_SECONDS:
+            if (now := monotonic()) > start + SLICE_SECONDS:
                 state.yields_until = now + SLICE_SECONDS
         return []
 
@@ -133,7 +148,7 @@ class GroupSender(RowSender):
             _close(self._session)
             self._session = self.connection.get().create_session()
         for name, state in states.items():
-            state.progressed_at = time.monotonic()
+            state.progressed_at = monotonic()
             if state.producer is None or state.producer.is_closed:
                 _close(state.producer)
                 try:
@@ -145,28 +160,28 @@ class GroupSender(RowSender):
         return True
 
     def _send_pipelined(self, time_slice: TimeSlice, may_have_more: bool) -> None:
-        start = read_at = progressed_at = time.monotonic()
+        start = read_at = progressed_at = monotonic()
         states = time_slice.states.values()
         while self._source.stop_by is None:
             for state in states:
                 if state.ready and self._send_ready(state):
-                    progressed_at = time.monotonic()
+                    progressed_at = monotonic()
             self._exchange_frames()
             awaits_credit = any(state.lacks_credit for state in states)
             # Read the next batch while the confirmations are on their way, so that the two waits overlap.
             if may_have_more and len(time_slice.open_rows) <= _READ_AHEAD * self._source.batch_size:
-                may_have_more = self._read_more(time_slice) and time.monotonic() < start + SLICE_SECONDS
-                read_at = progressed_at = time.monotonic()
+                may_have_more = self._read_more(time_slice) and monotonic() < start + SLICE_SECONDS
+                read_at = progressed_at = monotonic()
                 self.collect()
                 continue
             if not awaits_credit and not any(state.unconfirmed for state in states):
                 return
-            remaining = min(read_at + SLICE_SECONDS, progressed_at + _PATIENCE) - time.monotonic()
+            remaining = min(read_at + SLICE_SECONDS, progressed_at + _PATIENCE) - monotonic()
             if remaining <= 0:
                 return
             if self._receive_outcome(min(remaining, _POLL_SECONDS)):
                 self.collect()
-                progressed_at = time.monotonic()
+                progressed_at = monotonic()
 
     def _read_more(self, time_slice: TimeSlice) -> bool:
         """Add another batch to the time slice. Return False if no more rows wait, or some must wait for the next."""
@@ -213,7 +228,7 @@ class GroupSender(RowSender):
         send, error = self._outcomes.get()
         row, state, _, own_session = send
         state.unconfirmed -= 1
-        state.progressed_at = time.monotonic()
+        state.progressed_at = monotonic()
         if self._record_sent(row, error):
             self._advance(send)
             if own_session is not None:
@@ -227,14 +242,14 @@ class GroupSender(RowSender):
 
     def _block(self, state: DestinationState, error: SendError) -> None:
         state.error, state.lacks_credit = error, False
-        state.retry_at = time.monotonic() + state.retry_delay
+        state.retry_at = monotonic() + state.retry_delay
 
     def _check_blocked(self) -> None:
         """Unblock the destinations that have got credit, and look at the one that is next due for a retry."""
         for state in self._states.values():
             if state.lacks_credit and state.producer is not None and _has_credit(state.producer):
                 state.lacks_credit = False
-        start = time.monotonic()
+        start = monotonic()
         due_at, name = self._next_due()
         if start < due_at:
             return
@@ -250,11 +265,11 @@ class GroupSender(RowSender):
         else:
             state.retry_at = start + _MAX_RETRY_DELAY
         # Retries that achieve nothing take at most a fifth of the time, however many destinations are blocked.
-        self._next_retry_at = 0.0 if state.has_set_aside else start + 5 * (time.monotonic() - start)
+        self._next_retry_at = 0.0 if state.has_set_aside else start + 5 * (monotonic() - start)
 
     def _retry_rows(self, rows: Sequence[Row], state: DestinationState) -> None:
         """Retry the first row, and go on with the next ones for as long as each is set aside, up to a time slice."""
-        end = time.monotonic() + SLICE_SECONDS
+        end = monotonic() + SLICE_SECONDS
         for index, row in enumerate(rows):
             if (refusal := self._retry(row, state)) is not None:
                 # No message was involved, so the broker's answer is the same for all of them.
@@ -265,9 +280,9 @@ class GroupSender(RowSender):
                 return
             while len(rows) > 1 and state.unconfirmed:
                 self._exchange_frames()
-                if not self._receive_outcome(_POLL_SECONDS) and time.monotonic() > state.progressed_at + _PATIENCE:
+                if not self._receive_outcome(_POLL_SECONDS) and monotonic() > state.progressed_at + _PATIENCE:
                     return
-            if state.unconfirmed or not state.has_set_aside or time.monotonic() > end or self._source.stop_by:
+            if state.unconfirmed or not state.has_set_aside or monotonic() > end or self._source.stop_by:
                 return
 
     def _next_due(self) -> tuple[float, str]:
@@ -288,7 +303,7 @@ class GroupSender(RowSender):
             return error
         try:
             if _wait_for_credit(producer):
-                state.progressed_at = time.monotonic()
+                state.progressed_at = monotonic()
                 self._post(producer, _Send(row, state, own_session=session))
                 self._wait_if_fatal(row, state)
                 return None
@@ -314,11 +329,12 @@ class GroupSender(RowSender):
         may_be_another_rows_fault = getattr(error, "scope", None) == "connection" and row is not self._only_row
         is_set_aside = not may_be_another_rows_fault and self._record_unsendable(row, error)
         state.retry_delay = 0 if is_set_aside else min(max(2 * state.retry_delay, _MIN_RETRY_DELAY), _MAX_RETRY_DELAY)
+        state.has_refused_retry = not is_set_aside and getattr(error, "scope", None) != "connection"
         self._block(state, error)
 
     def _review_destinations(self) -> None:
         """Update ``problem`` and ``due_at``, and close the producers that were used longest ago."""
-        now = time.monotonic()
+        now = monotonic()
         overdue_since = now - self.connection.settings.timeout
         problems = (_describe_problem(name, state, overdue_since) for name, state in self._states.items())
         self.problem = next(filter(None, problems), None)
@@ -335,6 +351,7 @@ class GroupSender(RowSender):
 
 def _unblock(state: DestinationState) -> None:
     state.error, state.lacks_credit, state.retry_delay = None, False, _MIN_RETRY_DELAY
+    state.has_refused_retry = False
 
 
 def _describe_problem(name: str, state: DestinationState, overdue_since: float) -> str | None:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from jmsish._time import monotonic
 from jmsish.contrib.relay.database import Database
 from jmsish.contrib.relay.delays import Delayer
-from jmsish.contrib.storage import Backlog, describe_error, now_milliseconds
+from jmsish.contrib.storage import Backlog, describe_error, real_milliseconds
 from jmsish.sync.concurrency import Event
 
 _log = logging.getLogger("jmsish.app")
@@ -51,16 +51,16 @@ class Housekeeping:
 
     def run(self, stopping: Event) -> None:
         while not stopping.is_set():
-            if time.monotonic() >= self._count_at:
-                self._count()
+            if monotonic() >= self._count_at:
+                self.count(self._database)
                 if self.problem is None and not self._has_checked_engines:
                     self._check_engines()
                 self.counted.set()
-            has_more = self._is_active() and time.monotonic() >= self._expire_at and self._expire_inbox()
-            has_more |= self._is_active() and time.monotonic() >= self._repair_at and self._repair_delayed_rows()
+            has_more = self._is_active() and monotonic() >= self._expire_at and self._expire_inbox()
+            has_more |= self._is_active() and monotonic() >= self._repair_at and self._repair_delayed_rows()
             if not has_more:
                 due_at = min(self._count_at, self._repair_at) if self._is_active() else self._count_at
-                stopping.wait(min(max(due_at - time.monotonic(), 0), _MAX_COUNT_INTERVAL))
+                stopping.wait(min(max(due_at - monotonic(), 0), _MAX_COUNT_INTERVAL))
 
     def _check_engines(self) -> None:
         with suppress(Exception):  # it is tried again after the next count
@@ -68,17 +68,18 @@ class Housekeeping:
                 _log.warning("%s. Until then, a rollback does not undo what was written to it", problem)
             self._has_checked_engines = True
 
-    def _count(self) -> None:
-        start = time.monotonic()
+    def count(self, database: Database) -> None:
+        """Update ``backlog``, through a connection that belongs to the calling thread."""
+        start = monotonic()
         try:
-            backlog = self._database.call(lambda storage: storage.read_backlog(_QUICK_COUNT))
+            backlog = database.call(lambda storage: storage.read_backlog(_QUICK_COUNT))
         except Exception as error:
             self.problem = f"cannot count the outbox: {describe_error(error)}"
-            self._count_at = time.monotonic() + _MIN_COUNT_INTERVAL
+            self._count_at = monotonic() + _MIN_COUNT_INTERVAL
             return
         if backlog.rows >= _QUICK_COUNT:
             try:
-                backlog = self._database.call(lambda storage: storage.read_backlog(None))
+                backlog = database.call(lambda storage: storage.read_backlog(None))
             except Exception as error:
                 if not self._has_warned_of_count:
                     _log.warning(
@@ -87,30 +88,32 @@ class Housekeeping:
                 self._has_warned_of_count = True
         else:
             self._has_warned_of_count = False
-        self._last_count, self.problem = (start, backlog), None
+        if start >= self._last_count[0]:  # under a test harness, the relay counts too
+            self._last_count = start, backlog
+        self.problem = None
         # Counting reads the whole table, so it takes at most a thirtieth of the time.
-        self._count_at = start + max(min(30 * (time.monotonic() - start), _MAX_COUNT_INTERVAL), self._interval)
+        self._count_at = start + max(min(30 * (monotonic() - start), _MAX_COUNT_INTERVAL), self._interval)
 
     def _expire_inbox(self) -> bool:
         """Delete a batch of records, and return whether there may be more."""
-        now = now_milliseconds()
+        now = real_milliseconds()
         try:
             deleted = self._database.call(lambda storage: storage.expire_inbox(now, _EXPIRY_BATCH))
         except Exception as error:
             _log.warning("cannot delete expired inbox records: %s", describe_error(error))
             deleted = 0
         if deleted < _EXPIRY_BATCH:
-            self._expire_at = time.monotonic() + _EXPIRY_INTERVAL
+            self._expire_at = monotonic() + _EXPIRY_INTERVAL
         return deleted >= _EXPIRY_BATCH
 
     def _repair_delayed_rows(self) -> bool:
         """Correct a batch of the delayed rows that someone has edited, and return whether there may be more."""
-        start = time.monotonic()
+        start = monotonic()
         try:
             if self._database.call(partial(self._delayer.repair, _REPAIR_BATCH)) == _REPAIR_BATCH:
                 return True
         except Exception as error:
             _log.warning("cannot check the outbox's delayed rows: %s", describe_error(error))
         # This reads the whole table and is seldom needed, so it takes about a thousandth of the time.
-        self._repair_at = start + min(1000 * (time.monotonic() - start), _MAX_REPAIR_INTERVAL)
+        self._repair_at = start + min(1000 * (monotonic() - start), _MAX_REPAIR_INTERVAL)
         return False

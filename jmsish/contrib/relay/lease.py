@@ -7,13 +7,13 @@ arrive in order. It is not a database lock, because the application's writes mus
 from __future__ import annotations
 
 import logging
-import time
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
 
+from jmsish._time import monotonic
 from jmsish.contrib.relay.database import Database
-from jmsish.contrib.storage import Storage, now_milliseconds
+from jmsish.contrib.storage import Storage, real_milliseconds
 from jmsish.sync.concurrency import Event
 
 _log = logging.getLogger("jmsish.app")
@@ -39,7 +39,7 @@ class Lease:
 
     @property
     def is_owned(self) -> bool:
-        return time.monotonic() < self._until
+        return monotonic() < self._until
 
     def renew(self, database: Database) -> None:
         """Take or renew the lease, unless another relay has it.
@@ -53,13 +53,13 @@ class Lease:
             _log.info("this relay now sends from the outbox")
 
     def _renew(self, database: Database) -> None:
-        start, seconds = time.monotonic(), self._seconds
+        start, seconds = monotonic(), self._seconds
         is_owned = database.call(self._take)
         self._until = start + seconds if is_owned else float("-inf")
         self.renew_at = start + (seconds / 4 if is_owned else min(seconds / 4, 0.5))
 
     def _take(self, storage: Storage) -> bool:
-        now = now_milliseconds()
+        now = real_milliseconds()
         # A lease that ends later than any could was written with a wrong clock, and must not stop the outbox.
         if storage.take_lease(self._owner, now + int(self._seconds * 1000), now, now + int(2000 * MAX_LEASE)):
             return True
@@ -70,7 +70,7 @@ class Lease:
         """Until ``finished`` is set, make the renewals that the relay misses. ``database`` is connected only then."""
         margin = self._seconds / 8
         while not finished.wait(margin):
-            if self.is_owned and time.monotonic() > self.renew_at + margin and can_send():
+            if self.is_owned and monotonic() > self.renew_at + margin and can_send():
                 self._is_kept = True
                 with suppress(Exception):  # the lease runs out, and the relay's next call reports the reason
                     self._renew(database)

@@ -10,12 +10,13 @@ keeps the ``Lease`` while a pass waits.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
+from jmsish._time import monotonic
+from jmsish.app.clock import Clock
 from jmsish.app.relay_health import RelayHealth
 from jmsish.app.settings import ConnectionSettings
 from jmsish.contrib.relay.database import Database
@@ -57,7 +58,8 @@ class RelayLoop:
         is_abandoned: Whether ``Relay.stop`` has given up waiting for the thread.
     """
 
-    def __init__(self, open_storage: Callable[[], Storage], settings: RelaySettings) -> None:
+    def __init__(self, open_storage: Callable[[], Storage], settings: RelaySettings, clock: Clock) -> None:
+        self.clock = clock
         self.stopping = Event()
         self.stop_by: float | None = None
         self.error: BaseException | None = None
@@ -94,7 +96,7 @@ class RelayLoop:
     def read_health(self) -> RelayHealth:
         problem = "not running" if self.stopping.is_set() else self._problem or self._housekeeping.problem
         began_at = self._pass_began_at
-        if problem is None and began_at is not None and time.monotonic() - began_at > self._timeout:
+        if problem is None and began_at is not None and monotonic() - began_at > self._timeout:
             problem = f"the relay has been waiting for the database or the broker for more than {self._timeout:g} s"
         rows, set_aside, oldest = self._housekeeping.backlog
         return RelayHealth(
@@ -116,7 +118,7 @@ class RelayLoop:
 
     def request_stop(self) -> None:
         if self.stop_by is None:  # the other half of the time is for the database and for disconnecting
-            self.stop_by = time.monotonic() + self._timeout / 2
+            self.stop_by = monotonic() + self._timeout / 2
         self.stopping.set()
         self.wake()
 
@@ -192,7 +194,7 @@ class RelayLoop:
     def _relay_until_stopped(self) -> None:
         delay = _MIN_RETRY_DELAY
         while not self.stopping.is_set():
-            self._pass_began_at = time.monotonic()
+            self._pass_began_at = monotonic()
             try:
                 is_busy = self._run_pass()
             except Exception as error:
@@ -215,13 +217,13 @@ class RelayLoop:
         self._sender.connection.get()
         if not self._sender.connection.is_connected:  # a failover URL reconnects in the background
             raise ConnectionLostError("reconnecting to the broker")
-        if time.monotonic() >= self._lease.renew_at:
+        if monotonic() >= self._lease.renew_at:
             self._lease.renew(self._database)
         if not self._started.is_set():
             self._problem = None
             self._started.set()
         is_busy = False
-        if self._lease.is_owned and time.monotonic() >= self._poll_at:
+        if self._lease.is_owned and monotonic() >= self._poll_at:
             is_busy = self._send_rows()
         self._database.has_failed = False
         self._set_problem(self._sender.problem if self._lease.is_owned else None)
@@ -236,19 +238,19 @@ class RelayLoop:
             raise
         self._record_outcomes()
         if not is_busy:
-            self._poll_at = min(time.monotonic() + self._settings.poll_interval, self._sender.due_at)
+            self._poll_at = min(monotonic() + self._settings.poll_interval, self._sender.due_at)
             if (due := self._reader.next_due) is not None:
-                self._poll_at = min(self._poll_at, time.monotonic() + (due - now_milliseconds() + 1) / 1000)
+                self._poll_at = min(self._poll_at, monotonic() + (due - now_milliseconds() + 1) / 1000)
         return is_busy
 
     def _wait_for_work(self) -> None:
-        start = time.monotonic()
+        start = monotonic()
         if not self._lease.is_owned:
             self._poll_at = float("-inf")
             self.stopping.wait(max(self._lease.renew_at - start, 0))
         elif self._wakeup.wait(min(self._poll_at, self._lease.renew_at) - start):
             self._poll_at = float("-inf")
-            self.stopping.wait(max(start + _MIN_WAKE_INTERVAL - time.monotonic(), 0))
+            self.stopping.wait(max(start + _MIN_WAKE_INTERVAL - monotonic(), 0))
 
     def _report(self, error: Exception) -> None:
         self._poll_at = float("-inf")  # only a pass that sends can show that the problem is over
@@ -270,7 +272,7 @@ class RelayLoop:
 
     def read(self, selection: Selection, limit: int) -> Sequence[Row]:
         self._record_outcomes()
-        start = time.monotonic()
+        start = monotonic()
         rows = self._database.call(partial(self._reader.read, selection, limit))
         if not rows and selection.only is None and not selection.skipped:
             self._housekeeping.record_empty(start)
@@ -304,8 +306,10 @@ class RelayLoop:
             found = self._database.call(partial(_set_aside, batch))
             del unrecorded.unsendable[: len(batch)]
             for row, reason in found:
-                text = "set aside outbox row %d, message %s to %s: %s"
-                _log.error(text, row.id, row.message_id, row.destination, reason)
+                self._on_set_aside(row, reason)
+
+    def _on_set_aside(self, row: Row, reason: str) -> None:
+        _log.error("set aside outbox row %d, message %s to %s: %s", row.id, row.message_id, row.destination, reason)
 
 
 def _check_tables(storage: Storage) -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterable
+import math
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from jmsish.codec import conditions
@@ -44,13 +44,22 @@ class Refusals:
     Args:
         missing_grace: Seconds for which a destination must stay missing or forbidden.
         max_pause: Seconds for which a destination must keep refusing one row.
+        now: Returns the time in which those periods pass.
     """
 
-    def __init__(self, missing_grace: float, max_pause: float | None) -> None:
+    def __init__(self, missing_grace: float, max_pause: float | None, now: Callable[[], float]) -> None:
+        self._now = now
         self._missing_grace = missing_grace
         self.max_pause = max_pause
         self._missing: dict[object, float] = {}
         self._refused: dict[object, tuple[object, float]] = {}  # the row's identity, and since when
+
+    @property
+    def next_verdict(self) -> float:
+        """The next time at which a period ends, which may be infinite."""
+        ends = [since + self._missing_grace for since in self._missing.values()]
+        ends += [since + (self.max_pause or math.inf) for _, since in self._refused.values()]
+        return min((end for end in ends if end > self._now()), default=math.inf)
 
     def forget(self, rows: Iterable[Row]) -> None:
         """Record that the broker has accepted some rows."""
@@ -63,14 +72,14 @@ class Refusals:
 
     def is_permanent(self, row: Row, error: JMSError, behind_router: bool) -> bool:
         """Record that a row was refused while no other was being sent on its session, and return the verdict."""
-        now = time.monotonic()
+        now = self._now()
         key = _read_destination_and_kind(row)
         is_missing = isinstance(error, (InvalidDestinationError, JMSSecurityError))
         if is_missing or error.condition in _INVALID_MESSAGE:
             # The grace period is per destination, so that a thousand rows for it wait only once.
             since = self._missing.setdefault(row.destination if is_missing else key, now)
             _trim(self._missing)
-            return now - since >= self._missing_grace
+            return now >= since + self._missing_grace
         if error.condition is None and (behind_router or not isinstance(error, SendRejectedError)):
             return False  # a timeout, or a router whose path is down: neither says anything about the row
         identity, since = self._refused.get(key, (None, now))
@@ -78,7 +87,7 @@ class Refusals:
             self._refused[key] = row.identity, (since := now)
             _trim(self._refused)
         # A queue that is full for now refuses in the same way as one that is too small for this message.
-        return self.max_pause is not None and now - since >= self.max_pause
+        return self.max_pause is not None and now >= since + self.max_pause
 
 
 def _read_destination_and_kind(row: Row) -> tuple[str, bool]:

@@ -8,7 +8,6 @@ the next.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -19,6 +18,8 @@ from typing import Protocol
 
 from jmsish._api.arguments import to_destination
 from jmsish._api.deadline import Deadline
+from jmsish._time import monotonic
+from jmsish.app.clock import Clock
 from jmsish.app.settings import ConnectionSettings
 from jmsish.client.errors import is_unheard
 from jmsish.client.links import DELAYED_DELIVERY
@@ -57,6 +58,7 @@ class RowSource(Protocol):
 
     unrecorded: UnrecordedRows
     batch_size: int
+    clock: Clock
 
     stop_by: float | None
     """Once the relay is stopping, the monotonic time at which to give up waiting for confirmations."""
@@ -84,14 +86,14 @@ class RowSender:
         self.problem: str | None = None
         self.due_at = float("inf")
         self._source = source
-        self._refusals = Refusals(MISSING_GRACE, max_pause)
+        self.refusals = Refusals(MISSING_GRACE, max_pause, source.clock.now)
         self.connection.on_lost = self._on_lost
         self._transacted: CachingSession | None = None
         self._unbatched: set[object] = set()  # the identities of the rows of a batch that failed
 
     def _on_lost(self, *_: object) -> None:
         """Restart the periods after which rows are set aside: an outage says nothing about a destination."""
-        self._refusals = Refusals(MISSING_GRACE, self._refusals.max_pause)
+        self.refusals = Refusals(MISSING_GRACE, self.refusals.max_pause, self._source.clock.now)
 
     def send_next(self) -> bool:
         """Read and send the next rows, and pass their outcomes to the source. Return whether more may be waiting.
@@ -106,6 +108,15 @@ class RowSender:
 
     def finish(self) -> None:
         """Wait for the outcomes of all sends, until the relay must stop."""
+
+    def retry_refused(self) -> bool:
+        """Have every refused row tried again without delay. Return False if earlier sends must be answered first."""
+        return True
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether all rows that ``send_next`` has passed over were refused since ``retry_refused``."""
+        return True
 
     def remove_early(self, rows: Sequence[Row]) -> Sequence[Row]:
         """Return the rows that can be sent now. If the broker has no delays, record those that are not due."""
@@ -144,7 +155,7 @@ class RowSender:
             _log.debug("sending %d outbox rows without a transaction: %s", len(rows), error)
             return False
         self._source.unrecorded.sent += rows
-        self._refusals.forget(rows)
+        self.refusals.forget(rows)
         pooled.trim()
         return True
 
@@ -168,7 +179,7 @@ class RowSender:
         if error is not None and not is_unheard(to_destination(row.destination), error):
             return False
         self._source.unrecorded.sent.append(row)
-        self._refusals.forget([row])
+        self.refusals.forget([row])
         return True
 
     def _record_unsendable(self, row: Row, error: SendError) -> bool:
@@ -181,7 +192,7 @@ class RowSender:
         if isinstance(error, JMSError) and not is_unsendable(error):
             if error.scope == "connection" or not self.connection.is_connected:
                 return False
-            if not self._refusals.is_permanent(row, error, self.connection.get()._core.behind_router):
+            if not self.refusals.is_permanent(row, error, self.connection.get()._core.behind_router):
                 return False
         self._source.unrecorded.unsendable.append((row, describe_error(error)))
         return True
@@ -203,14 +214,14 @@ class OrderedSender(RowSender):
         rows = self._source.read(Selection(), self._source.batch_size)
         if not rows or (len(rows) > 1 and self._send_batch(rows)):
             return bool(rows)
-        deadline = time.monotonic() + SLICE_SECONDS
+        deadline = monotonic() + SLICE_SECONDS
         for row in rows:
             try:
                 self._send_confirmed(row)
             except SEND_ERRORS as error:
                 if not self._record_unsendable(row, error):
                     raise
-            if time.monotonic() > deadline or self._source.stop_by is not None:
+            if monotonic() > deadline or self._source.stop_by is not None:
                 break
         return True
 
@@ -220,13 +231,13 @@ class OrderedSender(RowSender):
         self._session = self._usable(self._session, transacted=False)
         outcome: Future[JMSError | None] = Future()
         send_row(self._session.producer(destination), row, lambda _, error: outcome.set_result(error))
-        start, pause = time.monotonic(), _MIN_POLL_SECONDS
+        start, pause = monotonic(), _MIN_POLL_SECONDS
         while True:
             self._exchange_frames()
             if wait([outcome], pause).done:
                 break
             problem = f"the broker has not confirmed {row.message_id} to {destination}, which may be full"
-            now, stop_by = time.monotonic(), self._source.stop_by
+            now, stop_by = monotonic(), self._source.stop_by
             if stop_by is not None and now > stop_by:
                 raise OperationTimeoutError(problem, outcome_unknown=True)
             if now > start + _MAX_POLL_SECONDS:

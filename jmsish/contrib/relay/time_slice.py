@@ -30,6 +30,7 @@ class DestinationState:
     lacks_credit: bool = False
     error: SendError | None = None
     """Why it last refused a row, until it accepts a retry."""
+    has_refused_retry: bool = False
     progressed_at: float = 0.0
     retry_at: float = 0.0
     yields_until: float = 0.0

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
+
+from jmsish._time import monotonic
 
 _MIN_CHECK_SECONDS = 0.0005
 _MAX_COMMITS = 100
@@ -39,13 +40,13 @@ class Wakeup:
 
     def wait(self, seconds: float) -> bool:
         """Wait for up to ``seconds``, and return whether the relay was woken, then or since the last wait."""
-        deadline, pause = time.monotonic() + seconds, _MIN_CHECK_SECONDS
+        deadline, pause = monotonic() + seconds, _MIN_CHECK_SECONDS
         while True:
             self._event.clear()
             if self._remove_finished() or self._is_woken:
                 self._is_woken = False
                 return True
-            remaining = min(deadline - time.monotonic(), threading.TIMEOUT_MAX)
+            remaining = min(deadline - monotonic(), threading.TIMEOUT_MAX)
             if remaining <= 0:
                 return False
             is_interrupted = self._event.wait(min(remaining, pause) if self._commits else remaining)

@@ -8,7 +8,7 @@ import pytest
 
 import jmsish
 from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED
-from jmsish.contrib.relay import database, group_sender, loop, refusals
+from jmsish.contrib.relay import database, group_sender, loop
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.outbox.inbox_scenarios import publish
 from tests.support.outbox.relay_scenarios import intercept
@@ -185,7 +185,7 @@ def test_hanging_calls_slow_down_new_connections(release, monkeypatch):
             pass
 
     monkeypatch.setattr(database, "_TOLERATED_HANGING_CALLS", 2)
-    monkeypatch.setattr(database, "time", type("StoppedClock", (), {"monotonic": lambda: 0}))
+    monkeypatch.setattr(database, "monotonic", lambda: 0)
     opened = []
     silent = database.Database(lambda: opened.append(1) or Silent(), 0.001)
     for _ in range(10):
@@ -242,7 +242,7 @@ def test_publication_that_a_broker_releases_counts_as_sent(project, order):
 
 def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, monkeypatch):
     now = [0.0]
-    monkeypatch.setattr(refusals, "time", type("Clock", (), {"monotonic": lambda: now[0]}))
+    monkeypatch.setattr("jmsish.app.clock.monotonic", lambda: now[0])
     config = {"policy": {"auto_create": False}}
     project.send("orders", "a")
     with jmsish.EmbeddedBroker(name="restarted", config=config) as first, project.relay(first.url) as relay:

@@ -1,0 +1,101 @@
+"""What tests need to know of a client's connection: its other end, and whether anything is under way on it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from jmsish.broker.server.connection import ServerConnection
+from jmsish.drivers.client.aio import LoopDriver
+from jmsish.drivers.client.aio_transports import AsyncPipe
+from jmsish.drivers.client.threaded import ThreadedDriver
+from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.drivers.transports.pipe import PipeEnd
+
+if TYPE_CHECKING:
+    from jmsish import aio, sync
+
+    Connection = aio.Connection | sync.Connection
+
+_T = TypeVar("_T")
+_LOOP_PATIENCE_SECONDS = 0.5
+_ENDED = "ended"
+
+
+def find_running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def call_on(loop: asyncio.AbstractEventLoop | None, function: Callable[[], _T]) -> _T | None:
+    """Call a function in the thread of its event loop, if it has one. Return None if that is too busy for now."""
+    if loop is None or loop is find_running_loop() or not loop.is_running():
+        return function()
+    result: Future[_T] = Future()
+    with suppress(RuntimeError):  # the loop has just closed
+        loop.call_soon_threadsafe(lambda: result.set_result(function()))
+    return result.result() if wait([result], _LOOP_PATIENCE_SECONDS).done else None
+
+
+def find_loop(connection: Connection) -> asyncio.AbstractEventLoop | None:
+    return connection._driver.loop if isinstance(connection._driver, LoopDriver) else None
+
+
+def _find_pipe(connection: Connection) -> PipeEnd | None:
+    transport: object = connection._driver.transport
+    if isinstance(transport, AsyncPipe):
+        return transport._pipe
+    return transport if isinstance(transport, PipeEnd) else None
+
+
+def is_other_end(connection: Connection | None, broker: BrokerDriver, server: ServerConnection) -> bool:
+    """Return whether the broker serves a connection as ``server``. This takes no lock, so the broker may call it."""
+    if connection is None:
+        return False
+    if (pipe := _find_pipe(connection)) is not None:  # some profiles let connections share a container ID
+        return server in broker._entries and broker._entries[server].outlet is pipe
+    return connection._core.engine.container_id == server.container_id
+
+
+def read_quiet(connection: Connection, is_broker_running: bool) -> object:
+    """Return None if a ``vm://`` connection has work. Otherwise return a value that any later work changes."""
+    driver = connection._driver
+    if isinstance(driver, LoopDriver):
+        if not driver.loop.is_running():
+            return _ENDED
+        return call_on(driver.loop, lambda: _flush_unless_quiet(connection, _read_quiet(connection, is_broker_running)))
+    with driver.lock:
+        reading = _read_quiet(connection, is_broker_running)
+    return _flush_unless_quiet(connection, reading)
+
+
+def _flush_unless_quiet(connection: Connection, reading: object) -> object:
+    if reading is None and not connection._core.offline:  # the driver might do this only at its next timer
+        connection._driver.flush()
+        connection._driver.poll()
+    return reading
+
+
+def _read_quiet(connection: Connection, is_broker_running: bool) -> object:
+    core = connection._core
+    driver = connection._driver
+    if driver._stopped or core.failure is not None or (core.offline and not is_broker_running):
+        return _ENDED
+    pipe = _find_pipe(connection)
+    if pipe is None or pipe.closed or pipe._ended or core.offline or core.output_size:
+        return None
+    delivered = pipe.delivered
+    if delivered != pipe.consumed:
+        return None
+    # A thread may have taken bytes from the core or the pipe, and not yet have passed them to the other.
+    if isinstance(driver, ThreadedDriver) and (driver._sending or (driver._reader and pipe.read_data)):
+        return None
+    sessions: list[aio.Session | sync.Session] = list(connection._sessions)
+    listening = [each._core for each in sessions if each._listeners and each._core.is_active]
+    waits = [session._dispatcher_wakeup for session in listening]
+    return None if None in waits else (pipe, delivered, waits)

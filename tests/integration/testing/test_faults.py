@@ -1,0 +1,234 @@
+"""The harness's faults, and `cut`."""
+
+from collections import Counter
+from importlib.util import find_spec
+
+import pytest
+from sqlalchemy import text
+
+import jmsish
+from jmsish.broker.emulation.products import EMULATIONS
+from jmsish.testing import Harness, RouterNetwork, cut
+
+CUTS = ["before_commit", "after_commit"]
+FAULTS = ["none", *CUTS, "duplicate"]
+PROTON = pytest.param("proton", marks=pytest.mark.skipif(not find_spec("proton"), reason="needs Proton"))
+QUEUES = {"queues": {"orders": {}, "invoices": {}, "orders.dead": {}}}
+
+
+def bodies(harness, destination):
+    return [message.body for message in harness.sent(destination)]
+
+
+def forward(worker, calls, **options):
+    @worker.listener("orders", **options)
+    def handle(message, context):
+        calls.append(message.body)
+        context.send("invoices", message.body)
+
+    return worker
+
+
+@pytest.mark.parametrize("engine", ["native", PROTON])
+@pytest.mark.parametrize("profile", [None, *EMULATIONS])
+@pytest.mark.parametrize("fault", FAULTS[1:])
+def test_fault_happens_once_on_every_profile(api, fault, profile, engine):
+    calls = []
+    with api.Harness(fault=fault, profile=profile, engine=engine, config=QUEUES) as harness:
+        harness.start(forward(api.Worker(), calls))
+        for body in "ab":
+            harness.send("orders", body)
+            harness.wait_until_idle()
+        has_transactions = profile is None or EMULATIONS[profile].transactions
+        sends_twice = fault == "duplicate" or (fault == "before_commit" and not has_transactions)
+        assert "".join(calls) == ("ab" if fault == "after_commit" else "aabb")
+        assert "".join(bodies(harness, "invoices")) == ("aabb" if sends_twice else "ab")
+        assert harness.broker.queue("invoices").depth == len(harness.sent("invoices"))
+        assert harness.broker.queue("orders").depth == 0
+        assert harness._system.record.render().count("FAULT") == 2
+
+
+@pytest.mark.parametrize("fault, counts", [("before_commit", [1, 2]), ("duplicate", [1, 1])])
+def test_repeat_has_the_same_id(fault, counts):
+    worker, seen = jmsish.Worker(), []
+    worker.listener("orders")(lambda message: seen.append(message))
+    with Harness(fault=fault) as harness:
+        harness.start(worker)
+        harness.send("orders", "a")
+        harness.wait_until_idle()
+    (original,) = harness.sent("orders")
+    assert [(each.jms_message_id, each.delivery_count) for each in seen] == [
+        (original.jms_message_id, n) for n in counts
+    ]
+
+
+@pytest.mark.parametrize("profile", [None, "rabbitmq"])
+@pytest.mark.parametrize("fault", CUTS)
+def test_faults_alone_never_dead_letter_even_at_the_lowest_limits(api, fault, profile):
+    calls, orders = [], [str(number) for number in range(22)]  # more than a quorum queue's limit
+    config = {"queues": {**QUEUES["queues"], "orders": {"max_delivery_attempts": 1, "redelivery_delay": 60}}}
+    workers = [forward(api.Worker(), calls, max_deliveries=1, max_attempts=1, prefetch=30) for _ in range(2)]
+    with api.Harness(fault=fault, profile=profile, config=config) as harness:
+        for order in orders:
+            harness.send("orders", order)
+        harness.start(*workers)
+        harness.wait_until_idle(timeout=60)
+        assert [queue.name for queue in harness.broker.queues() if queue.depth] == ["invoices"]
+        assert set(bodies(harness, "invoices")) == set(orders)
+        assert min(Counter(calls).values()) >= (2 if fault == "before_commit" else 1)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize(
+    "profile, order, has_store, options",
+    [
+        (None, "all", True, {"batch_size": 3}),
+        ("artemis", "group", False, {"concurrency": 2, "batch_size": "auto"}),
+        ("rabbitmq", "group", False, {"concurrency": 2}),
+    ],
+)
+def test_every_message_takes_effect_once(shop, production, tmp_path, fault, profile, order, has_store, options):
+    worker = jmsish.Worker(f"failover:({production})", declare=True)
+
+    @worker.listener("orders", middleware=[shop.outbox.inbox], **options)
+    def accept(order: dict, context):
+        context.send("topic://accepted", json=order, delivery_delay=60)
+
+    @worker.listener("topic://accepted", subscription="bill", durable=True, shared=True, middleware=[shop.outbox.inbox])
+    def bill(order: dict, context):
+        context.state["db"].execute(text("INSERT INTO invoices VALUES (:id)"), order)
+
+    with Harness(fault=fault, profile=profile, store=tmp_path / "store" if has_store else None) as harness:
+        for number in range(4):
+            shop.send("orders", json={"id": number})
+        harness.start(shop.outbox.relay(production, order=order, declare=True), worker)
+        harness.advance(60)
+        assert sorted(shop.read_invoices()) == [0, 1, 2, 3]
+        assert len(harness.sent("topic://accepted")) == 4
+        assert not any(queue.depth for queue in harness.broker.queues())
+        if fault == "duplicate":
+            assert worker.health.skipped == 8
+
+
+@pytest.mark.parametrize("retry", ["hold", "requeue"])
+def test_fault_waits_for_the_attempt_that_succeeds(retry):
+    worker, attempts = jmsish.Worker(), []
+
+    @worker.listener("orders", retry=retry)
+    def handle(message, context):
+        attempts.append(context.attempt)
+        assert context.attempt > 1
+
+    with Harness(fault="before_commit") as harness:
+        harness.start(worker)
+        harness.send("orders", "a")
+        harness.advance(60, raise_errors=False)
+    assert attempts == [1, 2, 2]
+
+
+@pytest.mark.parametrize("fault", CUTS)
+def test_dead_letter_is_reported_and_stored_once(fault):
+    with Harness(fault=fault) as harness:
+        harness.start(forward(jmsish.Worker(), [], type="Order"))
+        harness.send("orders", "a")
+        with pytest.raises(jmsish.MessageFormatError, match="no listener handles the type"):
+            harness.wait_until_idle()
+        assert bodies(harness, "orders.dead") == ["a"]
+
+
+@pytest.mark.parametrize("fault", FAULTS[1:])
+def test_fault_spares_plain_sessions(fault):
+    with Harness(fault=fault) as harness, jmsish.connect(harness.url) as connection:
+        session = connection.create_session(transacted=True)
+        with session.transaction():
+            session.create_producer("orders").send("a")
+        with session.transaction():
+            session.create_consumer("orders").receive()
+        assert harness.broker.queue("orders").depth == 0
+
+
+def test_duplicate_does_not_overfill_a_queue(shop):
+    config = {"queues": {"one": {"max_messages": 1}, "three": {"max_messages": 3}}}
+    with Harness(fault="duplicate", config=config) as harness:
+        harness.send("one", "a")
+        shop.send("three", "a")
+        shop.send("three", "b")
+        harness.start(shop.outbox.relay())
+        harness.wait_until_idle()
+        assert harness.broker.queue("one").depth == 1
+        assert [message.body for message in harness.broker.queue("three").messages()] == ["a", "b", "a"]
+
+
+@pytest.mark.parametrize("engine", ["native", PROTON])
+@pytest.mark.parametrize("profile, is_tcp", [(None, False), (None, True), ("activemq", False), ("broker-j", False)])
+@pytest.mark.parametrize("url_form", ["{}", "failover:({})"])
+@pytest.mark.parametrize("at", CUTS)
+def test_cut_puts_the_next_commit_in_doubt(at, url_form, profile, is_tcp, engine):
+    with jmsish.EmbeddedBroker(profile=profile, engine=engine) as broker:
+        url = url_form.format(broker.listen().url if is_tcp else broker.url)
+        with jmsish.connect(url, engine=engine) as connection:
+            plain, session = connection.create_session(), connection.create_session(transacted=True)
+            cut(connection, at=at)
+            # A send, an acknowledgement and a rollback leave the cut armed.
+            for queue in "orders", "other":
+                plain.create_producer(queue).send("a")
+            plain.create_consumer("other").receive()
+            session.create_producer("invoices").send("rolled back")
+            session.rollback()
+
+            session.create_producer("invoices").send(session.create_consumer("orders").receive().body)
+            with pytest.raises(jmsish.TransactionInDoubtError):
+                session.commit()
+            depths = broker.queue("orders").depth, broker.queue("invoices").depth
+            assert depths == ((1, 0) if at == "before_commit" else (0, 1))
+            if url.startswith("failover"):
+                session.create_producer("invoices").send("the cut happens once")
+                session.commit()
+
+
+@pytest.mark.parametrize("profile", [None, "rabbitmq"])
+@pytest.mark.parametrize("at, expected", [(None, "ab"), ("before_commit", "aab"), ("after_commit", "ab")])
+def test_cut_takes_a_worker(api, at, expected, profile, caplog):
+    calls = []
+    worker = forward(api.Worker(), calls)
+    with api.Harness(profile=profile, config=QUEUES) as harness:
+        harness.start(worker)
+        cut(worker, at=at)
+        for body in "ab":
+            harness.send("orders", body)
+            harness.wait_until_idle()
+        assert "".join(calls) == expected
+        assert worker.health.healthy
+        assert "cannot consume from" in caplog.text
+
+
+@pytest.mark.parametrize("at, expected", [("before_commit", ["b"]), ("after_commit", ["a", "b"])])
+def test_cut_takes_a_template_that_has_yet_to_connect(api, at, expected):
+    template = api.JMSTemplate()
+    with api.Harness() as harness:
+        harness.start(template)
+        cut(template, at=at)
+        harness.send("other", "this has another connection")
+        with pytest.raises(jmsish.ConnectionLostError) as raised:
+            api.run(template.send("orders", "a"))
+        assert raised.value.outcome_unknown
+        api.run(template.send("orders", "b"))
+        assert bodies(harness, "orders") == expected
+
+        cut(template)
+        harness.wait_until_idle()
+        assert len(harness.broker.connections()) == 1
+
+
+def test_cut_explains_a_wrong_argument(production):
+    with pytest.raises(TypeError, match="a connection, a worker or a template, not str"):
+        cut("orders")
+    with pytest.raises(ValueError, match="'before_commit', 'after_commit' or None, not 'commit'"):
+        cut(jmsish.JMSTemplate(), at="commit")
+    with pytest.raises(jmsish.IllegalStateError, match="not running"):
+        cut(jmsish.Worker())
+    with pytest.raises(jmsish.UnsupportedFeatureError, match="only an embedded broker"):
+        cut(jmsish.JMSTemplate(production), at="after_commit")
+    with RouterNetwork("A") as network, jmsish.connect(network["A"].url) as connection:
+        with pytest.raises(jmsish.UnsupportedFeatureError, match="only an embedded broker"):
+            cut(connection, at="after_commit")
