@@ -8,7 +8,7 @@ from tests.support.docs.pages import PYTEST, ROOT, read, run_python
 EXAMPLES = ROOT / "examples"
 NAMES = sorted(path.name for path in EXAMPLES.glob("*.py"))
 # tests/integration/proton runs the Proton example.
-SCRIPTS = [name for name in NAMES if name not in ("proton_engine.py", "test_with_fixtures.py")]
+SCRIPTS = [name for name in NAMES if name != "proton_engine.py" and not name.startswith("test_")]
 
 
 def test_every_example_is_listed():
@@ -32,5 +32,8 @@ def test_example_over_tcp(script):
 
 
 @pytest.mark.slow
-def test_fixture_example():
-    assert "3 passed" in run_python(*PYTEST, "--rootdir=.", "test_with_fixtures.py", cwd=EXAMPLES).stdout
+def test_pytest_examples():
+    assert (
+        "10 passed"
+        in run_python(*PYTEST, "--rootdir=.", "test_with_fixtures.py", "test_with_harness.py", cwd=EXAMPLES).stdout
+    )

@@ -11,6 +11,7 @@ from jmsish.cli.main import build_parser, main
 from tests.support.docs.pages import PAGES, PYTEST, ROOT, code_blocks, pages_with, read, run_python
 
 TUTORIAL = "docs/tutorial/worker.md"
+TESTING_TUTORIAL = "docs/tutorial/testing.md"  # tests/integration/testing follows it, through its failing tests
 # These need web servers or worker processes. tests/integration/app and test_recipes.py run the three guides.
 APPLICATION_GUIDES = (TUTORIAL, "docs/how-to/worker.md", "docs/how-to/web-applications.md", "docs/how-to/recipes.md")
 
@@ -21,7 +22,9 @@ def jmsish_commands(page):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [page for page in pages_with("python") if page not in APPLICATION_GUIDES])
+@pytest.mark.parametrize(
+    "page", [page for page in pages_with("python") if page not in (*APPLICATION_GUIDES, TESTING_TUTORIAL)]
+)
 def test_python_blocks_run(page, tmp_path):
     if page == "docs/how-to/security.md":  # Its commands create the certificates and the user.
         for arguments in jmsish_commands(page):

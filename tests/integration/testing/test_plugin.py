@@ -1,0 +1,250 @@
+"""The harness's fixtures and the mark `jms_faults`, in a user's test run."""
+
+import shutil
+
+import pytest
+
+from tests.support.docs.pages import PYTEST, ROOT, code_blocks, read, run_python
+
+pytest_plugins = ["pytester"]
+
+
+@pytest.fixture
+def run(pytester, monkeypatch):
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+
+    def run(source, *arguments):
+        pytester.makepyfile("import pytest, jmsish\n" + source)
+        options = ["-p", "jmsish.pytest_plugin", "--strict-markers", "-W", "ignore::pytest.PytestAssertRewriteWarning"]
+        return pytester.runpytest_inprocess(*options, "-rs", "--tb=short", *arguments)
+
+    return run
+
+
+MISTAKES = """
+from sqlalchemy import create_engine, text
+from jmsish.contrib.sqlalchemy import Outbox
+
+pytestmark = [pytest.mark.jms_faults, pytest.mark.parametrize("version", ["wrong", "right"])]
+
+@pytest.fixture
+def engine(tmp_path):
+    engine = create_engine(f"sqlite:///{tmp_path}/shop.db")
+    Outbox(engine).create_tables()
+    yield engine
+    engine.dispose()
+
+def place_order(harness, *parts):
+    harness.start(*parts)
+    harness.send("orders", json={"id": 7})
+    harness.wait_until_idle()
+
+def test_charge(jms_harness, version):
+    worker, charges = jmsish.Worker(), {}
+
+    @worker.listener("orders")
+    def charge(order: dict):
+        charges.setdefault(order["id"] if version == "right" else object(), order["id"])
+
+    place_order(jms_harness, worker)
+    assert list(charges.values()) == [7]
+
+def test_write(jms_harness, engine, version):
+    worker = jmsish.Worker()
+    with engine.begin() as db:
+        db.execute(text("CREATE TABLE invoices (id INTEGER)"))
+
+    @worker.listener("orders", middleware=[Outbox(engine).inbox] if version == "right" else [])
+    def write(order: dict, context):
+        with engine.begin() as own:
+            context.state.get("db", own).execute(text("INSERT INTO invoices VALUES (:id)"), order)
+
+    place_order(jms_harness, worker)
+    with engine.connect() as db:
+        assert list(db.scalars(text("SELECT id FROM invoices"))) == [7]
+
+def test_send(jms_harness, version):
+    worker, template = jmsish.Worker(), jmsish.JMSTemplate()
+
+    @worker.listener("orders")
+    def forward(order: dict, context):
+        (context if version == "right" else template).send("invoices", json=order)
+
+    place_order(jms_harness, worker, template)
+    assert len(jms_harness.sent("invoices")) == jms_harness.broker.queue("orders").enqueued
+"""
+
+
+@pytest.mark.slow
+def test_mark_fails_three_mistakes_and_passes_their_repairs(run, shop):
+    result = run(MISTAKES)
+    failed = {report.head_line.replace("wrong", "").replace("-", "") for report in result.reprec.getfailures()}
+    assert failed == {
+        *("test_charge[before_commit]", "test_charge[duplicate]"),
+        *("test_write[before_commit]", "test_write[duplicate]"),
+        "test_send[before_commit]",
+    }
+    result.assert_outcomes(passed=19, failed=5)
+    result.stdout.fnmatch_lines(
+        [
+            "*- jmsish timeline -*",
+            "Fault before_commit: the connection is lost*.",
+            "*0 s  message 1 is sent to queue://orders",
+            "*message 1 is delivered from queue://orders",
+            "*message 1 is handled by *charge, attempt 1",
+            "*FAULT: the connection is lost before the commit of message 1",
+            "*message 1 is redelivered from queue://orders",
+            "*message 1 is handled by *charge, attempt 1",
+            "*the broker applies the commit of message 1",
+        ]
+    )
+
+
+def test_tutorial_catches_the_double_charge_and_repairs_it(run, pytester):
+    page = "docs/tutorial/testing.md"
+    billing, first_test, repair, second_test = code_blocks(page, "python")
+    pytester.makepyfile(billing=billing)
+    output = run(first_test, "-v").stdout.str()
+    shown = "".join(code_blocks(page, "text")).replace("test_billing.py", "").splitlines()
+    assert [line for line in shown if line not in output] == []
+
+    pytester.makepyfile(billing="".join([*billing.splitlines(keepends=True)[:-1], repair]))
+    run(first_test + second_test).assert_outcomes(passed=5)
+
+
+def test_named_faults_run_beside_none_and_are_skipped_if_they_never_happen(run):
+    source = """
+@pytest.mark.jms_faults("after_commit", "duplicate")
+def test_send(jms_harness):
+    jms_harness.send("orders", "a")
+
+@pytest.mark.jms_faults("duplicate")
+def test_failure_is_not_hidden(jms_harness):
+    assert False
+"""
+    result = run(source)
+    result.assert_outcomes(passed=2, skipped=1, failed=2)
+    result.stdout.fnmatch_lines(["SKIPPED*the fault after_commit never happened: no worker finished a message"])
+
+
+def test_other_fixtures_share_the_broker_and_the_clock(run):
+    source = """
+@pytest.fixture
+def worker():
+    worker = jmsish.Worker()
+    worker.listener("orders")(lambda message: None)
+    yield worker
+    assert worker.health.problem == "not running"
+
+@pytest.mark.jms_connection(client_id="tester")
+def test_shared(jms_session, jms_broker, jms_worker, jms_harness, worker):
+    assert jms_broker is jms_harness.broker
+    jms_harness.send("other", "a")
+    jms_harness.advance(86400)
+    jms_session.create_producer("orders").send("a", delivery_delay=60)
+    with jms_worker(worker):
+        jms_harness.advance(59)
+        assert worker.health.processed == 0
+        jms_harness.advance(1)
+        assert worker.health.processed == 1
+
+@pytest.mark.jms_broker(profile="rabbitmq")
+@pytest.mark.jms_connection(declare=True)
+def test_marks(jms_harness, worker):
+    jms_harness.start(worker)
+    jms_harness.send("other", "a")
+    assert worker.health.healthy and not worker.health.transactional
+
+shared = jmsish.Worker()
+shared.listener("orders")(lambda message: None)
+
+def test_worker_without_backoff(jms_harness, jms_worker):
+    jms_harness.start(jms_worker(shared))
+
+def test_worker_is_restored():
+    assert "JMSISH_URL" in repr(shared)
+
+def test_real_time_without_a_harness(jms_session):
+    jms_session.create_producer("orders").send("a", delivery_delay=0.01)
+    assert jms_session.create_consumer("orders").receive(timeout=60)
+"""
+    run(source).assert_outcomes(passed=5)
+
+
+@pytest.mark.parametrize(
+    "source, error",
+    [
+        ("@pytest.mark.jms_faults('crash')\ndef test(jms_harness): pass", "*takes 'none', *not 'crash'"),
+        ("@pytest.mark.jms_faults(at='none')\ndef test(jms_harness): pass", "*takes 'none', *not 'at='"),
+        ("@pytest.mark.jms_faults\ndef test(jms_broker): pass", "*has no effect: add jms_harness*"),
+        ("@pytest.fixture\ndef jms_broker(): pass\ndef test(jms_harness): pass", "*needs its own jms_broker*"),
+    ],
+)
+def test_mistake_is_explained(run, source, error):
+    result = run(source)
+    result.assert_outcomes(errors=1)
+    result.stdout.fnmatch_lines([error])
+
+
+@pytest.mark.parametrize("plugin, mark", [("pytest_asyncio.plugin", "asyncio"), ("anyio.pytest_plugin", "anyio")])
+def test_async_fixture(run, plugin, mark):
+    pytest.importorskip(plugin)
+    source = f"""
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+@pytest.mark.{mark}
+@pytest.mark.jms_faults
+async def test_once(jms_aio_harness):
+    worker, calls = jmsish.aio.Worker(), []
+
+    @worker.listener("orders")
+    async def handle(message):
+        calls.append(message.body)
+
+    await jms_aio_harness.start(worker)
+    await jms_aio_harness.send("orders", "a")
+    await jms_aio_harness.wait_until_idle()
+    assert calls == ["a"]
+"""
+    options = ["-o", "asyncio_default_fixture_loop_scope=function"] if mark == "asyncio" else []
+    run(source, "-p", plugin, *options).assert_outcomes(passed=2, failed=2)
+
+
+DJANGO_MISTAKES = """
+from django.conf import settings
+from django.test import TestCase
+from jmsish import IllegalStateError
+from jmsish.contrib.django import outbox, template
+from jmsish.testing import Harness
+
+class Mistakes(TestCase):
+    def test_relay_needs_commits(self):
+        with Harness() as harness, self.assertRaisesRegex(IllegalStateError, "TransactionTestCase"):
+            harness.start(outbox.relay())
+
+    def test_template_stays_redirected(self):
+        with Harness() as harness:
+            harness.start(template)
+            with self.settings(JMSISH={**settings.JMSISH}):
+                template.send("orders", "a")
+            self.assertEqual(len(harness.sent("orders")), 1)
+"""
+
+
+@pytest.mark.slow
+def test_django_guide_with_both_test_runners(tmp_path, production, monkeypatch):
+    monkeypatch.setenv("JMSISH_URL", production)
+    monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
+    project = shutil.copytree(ROOT / "examples/applications/django_shop", tmp_path / "project")
+    (project / "shop/test_mistakes.py").write_text(DJANGO_MISTAKES)
+    assert "Ran 3 tests" in run_python("manage.py", "test", cwd=project).stderr
+
+    *_, with_unittest, with_pytest = (
+        block.partition("```")[0] for block in read("docs/how-to/django.md").split("```python\n")
+    )
+    assert with_unittest == (project / "shop/tests.py").read_text()
+    (project / "test_guide.py").write_text(with_pytest)
+    options = ["-p", "pytest_django.plugin", "--ds=settings", "--rootdir=.", "test_guide.py"]
+    assert "4 passed" in run_python(*PYTEST, *options, cwd=project).stdout
