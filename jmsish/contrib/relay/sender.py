@@ -86,14 +86,17 @@ class RowSender:
         self.problem: str | None = None
         self.due_at = float("inf")
         self._source = source
-        self.refusals = Refusals(MISSING_GRACE, max_pause, source.clock.now)
+        self.refusals = Refusals(MISSING_GRACE, max_pause, self._now)
         self.connection.on_lost = self._on_lost
         self._transacted: CachingSession | None = None
         self._unbatched: set[object] = set()  # the identities of the rows of a batch that failed
 
+    def _now(self) -> float:
+        return self._source.clock.now()
+
     def _on_lost(self, *_: object) -> None:
         """Restart the periods after which rows are set aside: an outage says nothing about a destination."""
-        self.refusals = Refusals(MISSING_GRACE, self.refusals.max_pause, self._source.clock.now)
+        self.refusals = Refusals(MISSING_GRACE, self.refusals.max_pause, self._now)
 
     def send_next(self) -> bool:
         """Read and send the next rows, and pass their outcomes to the source. Return whether more may be waiting.
