@@ -32,7 +32,8 @@ def describe_state(driver: BrokerDriver, broker: Broker) -> str:
         ]
 
     queues = ["; ".join([text, *_describe_dead_letters(payloads)]) for text, payloads in driver.call(read_queues)]
-    lines = _shorten(queues or ["no queue holds a message"]) + _shorten(describe_work(broker.container_id))
+    work = list(dict.fromkeys(describe_work(broker.container_id)))  # a listener's units often have the same problem
+    lines = _shorten(queues or ["no queue holds a message"]) + _shorten(work)
     return "".join(f"\n  {escape_controls(line)}" for line in lines)
 
 

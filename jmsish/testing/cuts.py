@@ -56,20 +56,22 @@ def _arm(target: Any, at: Moment) -> None:
     driver, broker = _find_broker(target)
 
     def matches(commit: Commit) -> bool:
-        if isinstance(target, TEMPLATES):  # it acknowledges only replies
-            is_commit = commit.kind != "acknowledgement"
-        else:  # beside a transacted session, another session's acknowledgement must not use up the cut
-            is_commit = commit.kind == (
-                "commit" if commit.transaction or commit.connection.transactions else "acknowledgement"
-            )
         # The connection is looked up only now, because a template or a worker may have connected since.
-        return is_commit and any(is_other_end(each, driver, commit.connection) for each in list_connections(target))
+        is_own = any(is_other_end(each, driver, commit.connection) for each in list_connections(target))
+        return is_own and _counts_as_commit(commit, is_template=isinstance(target, TEMPLATES))
 
     def arm() -> None:
         tap = broker.tap if isinstance(broker.tap, Tap) else Tap(broker)
         tap.armed.append(Cut(at, matches))
 
     driver.call(arm)
+
+
+def _counts_as_commit(commit: Commit, is_template: bool) -> bool:
+    if commit.kind == "acknowledgement":
+        # A template acknowledges only replies. Beside a transacted session, the cut is meant for that one.
+        return not is_template and not commit.connection.transactions
+    return commit.kind == "commit" or is_template
 
 
 def _find_broker(target: Any) -> tuple[BrokerDriver, Broker]:

@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
 from typing import Any, NamedTuple
 
 from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.links.incoming import IncomingLink
+from jmsish.broker.links.outgoing import OutgoingLink
 from jmsish.broker.links.transactions import Sink, Transaction, enqueue, queues_of
 from jmsish.broker.nodes.registry import Topic as ResolvedTopic
+from jmsish.broker.persistence.outgoing import StoredOutgoingLink
+from jmsish.broker.persistence.queue import StoredHistory
 from jmsish.broker.queues.dead_letters import EXPIRED
 from jmsish.broker.queues.entries import Arrival, Entry, History
 from jmsish.broker.queues.queue import Queue as BrokerQueue
@@ -42,12 +46,19 @@ class RecordingTap(Tap):
         self._is_affected = is_affected
         self._faulted: set[History] = set()  # a message keeps its history for as long as it stays in a queue
         self.uncommitted: dict[Transaction, list[_Send]] = {}
+        self.delivered: dict[History, bytes] = {}
+        """The messages whose entries a broker with a store empties once it has delivered them."""
         super().__init__(broker)
         broker.nodes.on_dead_letter = self._on_dead_letter
 
     def attach(self, connection: ServerConnection) -> None:
         super().attach(connection)
         connection.incoming_link_class = _RecordingLink
+        if connection.broker.store is not None:
+            connection.outgoing_link_class = _add_remembering(connection.outgoing_link_class)
+
+    def _read_payload(self, entry: Entry) -> bytes:
+        return entry.payload or self.delivered.get(entry.ensure_history(), b"")
 
     # Sends
 
@@ -105,7 +116,7 @@ class RecordingTap(Tap):
         if record.fault != "before_commit" and record.fault != "after_commit":
             return None
         # A requeued message is not finished: its copy meets the fault instead.
-        finished = [entry for entry in commit.consumed if fingerprint(entry.payload) not in record.requeued]
+        finished = [entry for entry in commit.consumed if fingerprint(self._read_payload(entry)) not in record.requeued]
         histories = {entry.ensure_history() for entry in finished}
         if commit.is_refused or histories <= self._faulted or not self._is_affected(commit.connection):
             return None
@@ -118,12 +129,12 @@ class RecordingTap(Tap):
         self._timeline.add(f"FAULT: the connection is lost {when} {self._describe(commit)}")
 
     def _on_counted(self, entry: Entry) -> None:
-        self._record.injected_failures[fingerprint(entry.payload)] += 1
+        self._record.injected_failures[fingerprint(self._read_payload(entry))] += 1
 
     def _describe(self, commit: Commit) -> str:
         if not commit.consumed:
             return f"a {commit.kind}"
-        names = ", ".join(self._timeline.name(entry.payload) for entry in commit.consumed[:_MAX_NAMED])
+        names = ", ".join(self._timeline.name(self._read_payload(entry)) for entry in commit.consumed[:_MAX_NAMED])
         others = len(commit.consumed) - _MAX_NAMED
         return f"the {commit.kind} of {names}" + (f" and {others} more" if others > 0 else "")
 
@@ -166,6 +177,19 @@ class _RecordingLink(IncomingLink):
             return None
         copy = arrival if isinstance(arrival, int) else arrival.copy()
         return _Send(target, copy, delivery.payload, list(dict.fromkeys(names)))
+
+
+class _RememberingLink(StoredOutgoingLink):
+    def _set_payload(self, pending: Any, history: StoredHistory, data: bytes) -> None:
+        assert isinstance(self.connection, ServerConnection) and isinstance(self.connection.broker.tap, RecordingTap)
+        self.connection.broker.tap.delivered[history] = data
+        super()._set_payload(pending, history, data)
+
+
+@cache
+def _add_remembering(link_class: type[OutgoingLink]) -> type[OutgoingLink]:
+    """Extend the link class that a profile has chosen for a broker with a store."""
+    return type(link_class.__name__, (_RememberingLink, link_class), {})
 
 
 def _name_topic(topic: ResolvedTopic) -> str:

@@ -52,6 +52,10 @@ _MOVED_IN_0_5_0 = {
     "worker._group,": "worker._combine,",
     "vendors import rabbitmq_queues": "vendors.rabbitmq import queues as rabbitmq_queues",
     "vendors.rabbitmq_": "vendors.rabbitmq.",
+    'database, "time", type("StoppedClock", (), {"monotonic": lambda: 0})': 'database, "monotonic", lambda: 0',
+    'refusals, "time", type("Clock", (), {"monotonic": lambda: now[0]})': (
+        '"jmsish.app.clock.monotonic", lambda: now[0]'
+    ),
 }
 
 _ALL = (

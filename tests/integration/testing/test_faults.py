@@ -62,13 +62,13 @@ def test_repeat_has_the_same_id(fault, counts):
     ]
 
 
-@pytest.mark.parametrize("profile", [None, "rabbitmq"])
+@pytest.mark.parametrize("profile, has_store", [(None, True), ("rabbitmq", False)])
 @pytest.mark.parametrize("fault", CUTS)
-def test_faults_alone_never_dead_letter_even_at_the_lowest_limits(api, fault, profile):
+def test_faults_alone_never_dead_letter_even_at_the_lowest_limits(api, tmp_path, fault, profile, has_store):
     calls, orders = [], [str(number) for number in range(22)]  # more than a quorum queue's limit
     config = {"queues": {**QUEUES["queues"], "orders": {"max_delivery_attempts": 1, "redelivery_delay": 60}}}
     workers = [forward(api.Worker(), calls, max_deliveries=1, max_attempts=1, prefetch=30) for _ in range(2)]
-    with api.Harness(fault=fault, profile=profile, config=config) as harness:
+    with api.Harness(fault=fault, profile=profile, config=config, store=tmp_path if has_store else None) as harness:
         for order in orders:
             harness.send("orders", order)
         harness.start(*workers)
@@ -108,6 +108,15 @@ def test_every_message_takes_effect_once(shop, production, tmp_path, fault, prof
         assert not any(queue.depth for queue in harness.broker.queues())
         if fault == "duplicate":
             assert worker.health.skipped == 8
+
+
+@pytest.mark.parametrize("profile", [None, "activemq", "servicebus"])
+def test_message_is_recognised_although_the_store_has_dropped_its_body(profile, tmp_path):
+    with Harness(fault="before_commit", profile=profile, store=tmp_path, config=QUEUES) as harness:
+        harness.start(forward(jmsish.Worker(), []))
+        harness.send("orders", "a")
+        harness.wait_until_idle()
+    assert "lost before the commit of message 1" in harness._system.record.render()
 
 
 @pytest.mark.parametrize("retry", ["hold", "requeue"])
