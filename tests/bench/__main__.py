@@ -13,6 +13,7 @@ from tests.bench import (
     depth,
     exchanges,
     forwarding,
+    harness,
     large_send,
     load,
     rates,
@@ -34,6 +35,7 @@ BENCHMARKS = {
     "exchanges": exchanges,
     "soak": soak,
     "routers": routers,
+    "harness": harness,
     "startup": startup,
     "load": load,  # last, because it lowers the priority of this process
 }

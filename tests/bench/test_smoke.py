@@ -25,6 +25,7 @@ CASES = {
     "exchanges": ("exchanges -n 50 --repeat 1 --swaps 2 --max-bindings 1000", "routes per second"),
     "soak": ("soak -n 4 --between 1", "none lost"),
     "routers": (ROUTERS, "peak buffering", "stalled mid-message"),
+    "harness": ("harness --repeat 1", "idle month, relay"),
     "startup": ("startup --repeat 1", "import jmsish"),
     "broker": ("broker -n 50 --repeat 1 --profile", "Profile: message in"),
 }
