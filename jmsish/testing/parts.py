@@ -71,12 +71,12 @@ class Redirection:
             if isinstance(part, TEMPLATES):  # a connection that it already has leads elsewhere
                 changes |= {"_by_scope": {}, "_closed": False}
         self._saved = {name: getattr(part, name) for name in changes}
-        self._changes = changes
+        self._settings = changes.get("_settings")
         vars(part).update(changes)
 
     def restore(self) -> None:
         # After start(jms_worker(worker)), that fixture may have put the production settings back already.
-        if not isinstance(self.part, WORKERS) or self.part._settings is self._changes["_settings"]:
+        if not isinstance(self.part, WORKERS) or self.part._settings is self._settings:
             vars(self.part).update(self._saved)
 
 

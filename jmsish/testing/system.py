@@ -131,9 +131,9 @@ class System:
     @contextmanager
     def hold_deliveries(self) -> Iterator[None]:
         """Deliver no queued message in the block, so that no handler publishes before all listeners have subscribed."""
-        queues = self.broker._broker.nodes.queues
+        queues = self.broker._broker.nodes.queues.copy()
         # A worker that starts may have to look into its subscription.
-        held = (queues[name] for name in list(queues) if name in queues and not name.startswith(SUBSCRIPTION))
+        held = [queue for name, queue in queues.items() if not name.startswith(SUBSCRIPTION)]
         pause = self.broker._call(lambda: DispatchPause(held))
         try:
             yield

@@ -16,6 +16,7 @@ from jmsish.contrib.storage import Row, Storage
 from jmsish.errors import JMSError, OperationTimeoutError
 
 _POLL_SECONDS = 0.1
+_HOUSEKEEPING_DELAY = 0.5
 _RETRY_SECONDS = 0.005
 _REFUSED_PASSES = 2  # due and ordinary rows take turns to go first, and only one kind may be refused
 
@@ -44,6 +45,12 @@ class HarnessRelayLoop(RelayLoop):
         self._harness.add_relay(self)  # before the first send, which the harness may have to duplicate
         super()._run()
 
+    def _run_housekeeping(self) -> None:
+        # Its connection and first queries would take a fifth of a short test. _answer counts when rows are left.
+        self._housekeeping.counted.set()
+        self.stopping.wait(_HOUSEKEEPING_DELAY)
+        super()._run_housekeeping()
+
     def _relay_until_stopped(self) -> None:
         while not self.stopping.is_set():
             try:
@@ -56,7 +63,7 @@ class HarnessRelayLoop(RelayLoop):
                 self._report(error)
                 self._refused_passes = self._refused_passes + 1 if self._is_refusal(error) else 0
                 is_idle = self._refused_passes >= _REFUSED_PASSES
-            if self._wakeup.wait(0):
+            if self._wakeup.wait(0) or self.stopping.is_set():
                 continue
             if is_idle:
                 self._answer()
@@ -64,6 +71,7 @@ class HarnessRelayLoop(RelayLoop):
             self._wakeup.wait(_RETRY_SECONDS if is_awaited else _POLL_SECONDS)
 
     def _begin_pass(self) -> None:
+        self._wakeup.wait(0)  # this pass serves every wake-up so far
         self._poll_at = -math.inf
         requested = self._requested
         if requested is not self._checking and self._sender.retry_refused():

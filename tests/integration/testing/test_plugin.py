@@ -213,11 +213,18 @@ async def test_once(jms_aio_harness):
 
 
 DJANGO_MISTAKES = """
+from unittest.mock import patch
 from django.conf import settings
-from django.test import TestCase
+from django.db import connection
+from django.test import SimpleTestCase, TestCase
 from jmsish import IllegalStateError
 from jmsish.contrib.django import outbox, template
 from jmsish.testing import Harness
+
+class InMemory(SimpleTestCase):
+    def test_relay_needs_a_file(self):
+        with Harness() as harness, patch.dict(connection.settings_dict, NAME=":memory:"):
+            self.assertRaisesRegex(IllegalStateError, "test.db", harness.start, outbox.relay())
 
 class Mistakes(TestCase):
     def test_relay_needs_commits(self):
@@ -239,7 +246,7 @@ def test_django_guide_with_both_test_runners(tmp_path, production, monkeypatch):
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)
     project = shutil.copytree(ROOT / "examples/applications/django_shop", tmp_path / "project")
     (project / "shop/test_mistakes.py").write_text(DJANGO_MISTAKES)
-    assert "Ran 3 tests" in run_python("manage.py", "test", cwd=project).stderr
+    assert "Ran 4 tests" in run_python("manage.py", "test", cwd=project).stderr
 
     *_, with_unittest, with_pytest = (
         block.partition("```")[0] for block in read("docs/how-to/django.md").split("```python\n")
