@@ -86,9 +86,6 @@ class BatchSizer:
         self._max_held = max_held
         return self.prefetch
 
-    def wants_all_returned(self, history: History, is_grouped: bool) -> bool:
-        return is_grouped and history.returns > 0 and not history.is_suspect and self._flow.prefetch != 0
-
     def is_full(self, now: float) -> bool:
         return self._count >= self.size or now - self._started_at > self.fill_seconds
 

@@ -10,11 +10,12 @@ also rises when a connection is lost. Each way in which a delivery can end unfin
     any other way, such as with another process             yes      yes    yes
 
     Count, at the default limits          Judgement
-    each crash                            uses an attempt
-    2 crashes                             a suspect, to be handled alone: see ``isolation``
-    8 crashes, or 30 if in doubt          a dead letter
+    each crash                            uses an attempt; at most 2 if it is in a group on a quorum queue
+    2 crashes                             a suspect: see ``isolation``
+    8 crashes, or 30 if they may mislead  a dead letter
     8 stalls, or 8 consumer timeouts      a dead letter
-    4 failures, or 11 returns             the listener holds 64 such messages, and then 16, 4 and 1
+    each failure or return                the listener asks for half as many such messages, starting with 64
+    3 failures, or 3 to 10 returns        no more of them are spent on its group's order: see ``returns``
     19 returns                            a dead letter, before the broker deletes it
 """
 
@@ -28,9 +29,11 @@ from jmsish.client.vendors.rabbitmq.returns import MAX_RETURNS
 
 UNLIMITED = sys.maxsize
 _SUSPECT_CRASHES = 2  # one is normal after a process was killed for any reason
-_DOUBTFUL_MAX_CRASHES = 30
-_MAX_HELD = (64, 16, 4, 1)
-_RETURNS_MARGIN = 8  # the messages that are no longer held then have some returns left
+_LENIENT_MAX_CRASHES = 30
+_MAX_HELD = 64
+_FAILURES_FOR_ORDER = 3
+_RETURNS_FOR_ORDER = 10
+_RETURNS_FOR_ORDER_IF_UNKNOWN = 3
 
 
 class Evidence(NamedTuple):
@@ -47,6 +50,9 @@ class Evidence(NamedTuple):
     is_younger_than_listener: bool = False
     is_private: bool = False
     """Whether no other process can have had it, as for a plain topic subscriber."""
+    is_grouped: bool = False
+    favours_order: bool = False
+    """Whether holding fewer messages would reorder them, on a broker that has no delivery limit."""
 
 
 class History(NamedTuple):
@@ -56,11 +62,9 @@ class History(NamedTuple):
     attempts: int = 0
     returns: int = 0
     is_suspect: bool = False
-    may_await_turn: bool = False
-    """Whether a suspect would lose its place if given back, and can afford to be blamed for another's crash."""
     is_near_deletion: bool = False
     max_held: int = UNLIMITED
-    """How many such messages the listener may hold at once, since the next loss counts against them all."""
+    """How many such messages the listener may ask for at once, since the next loss counts against them all."""
     dead_letter_reason: str | None = None
     """Why the handler must not see the message again."""
 
@@ -76,14 +80,16 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
         known = Progress()
         crashes = max(failures - evidence.own_losses, 0)
         attempts = 0 if evidence.counts_stops else crashes
+        if returns and evidence.is_grouped:  # it may have been held beside a suspect, to keep its place
+            attempts = min(attempts, _SUSPECT_CRASHES)
     else:
         crashes = known.crashes + known.stalls
         attempts = max(known.attempts, known.stalls)  # a call that stalled and raised has used its attempt already
 
-    # A message that does kill processes soon meets a replacement, which is younger than it and has no such doubt.
-    is_doubtful = evidence.counts_stops or evidence.is_younger_than_listener
-    max_crashes = _DOUBTFUL_MAX_CRASHES if is_doubtful and not policy.has_chosen_limit else policy.max_deliveries
-    # No client can see a quorum queue's limit, so a max_deliveries that the application has chosen stands for it.
+    # A message that does kill processes soon meets a replacement, which is younger than it and trusts the count.
+    may_mislead = evidence.counts_stops or evidence.is_younger_than_listener
+    max_crashes = _LENIENT_MAX_CRASHES if may_mislead and not policy.has_chosen_limit else policy.max_deliveries
+    # A server's policy can hide a queue's limit, so a max_deliveries that the application has chosen stands for it.
     knows_queue_limit = returns > 0 and policy.has_chosen_limit
     max_returns = max(MAX_RETURNS, policy.max_deliveries - 1)
     is_near_deletion = returns >= max_returns or (knows_queue_limit and failures >= policy.max_deliveries)
@@ -101,10 +107,26 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     may_crash = crashes >= max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
     # At the broker's limit it cannot be given back, so it does not wait for other suspects.
     is_suspect = may_crash and returns < max_returns and not evidence.is_private
-    may_await_turn = returns > 0 and crashes < policy.max_deliveries // 2
 
-    # Holding only a part of a group can reorder it, so that is put off until a limit is near.
-    near = max(policy.max_deliveries - len(_MAX_HELD), 1)
-    step = max((returns if knows_queue_limit else failures) - near, returns - (max_returns - _RETURNS_MARGIN))
-    max_held = UNLIMITED if step < 0 else _MAX_HELD[min(step, len(_MAX_HELD) - 1)]
-    return History(crashes, attempts, returns, is_suspect, may_await_turn, is_near_deletion, max_held, reason)
+    # This starts at once, because a queue's limit may be low, and Artemis can count one loss several times.
+    count = max(failures, returns)
+    is_unlimited = count == 0 or (evidence.favours_order and count < _FAILURES_FOR_ORDER)
+    max_held = UNLIMITED if is_unlimited else max(_MAX_HELD >> (count - 1), 1)
+    return History(crashes, attempts, returns, is_suspect, is_near_deletion, max_held, reason)
+
+
+def count_spare_returns(failures: int, returns: int, policy: RetryPolicy, queue_limit: int | None) -> int:
+    """Return how often a message may still go back to a quorum queue for the sake of order. This can be negative.
+
+    ``queue_limit`` is the delivery limit with which the queue was declared, if that is known. -1 means no limit.
+    """
+    if policy.has_chosen_limit:  # it is one below the queue's limit, half of which is left for handling the message
+        max_returns = (policy.max_deliveries + 1) // 2
+    elif queue_limit is None:  # the default of 20 looks the same as a low limit that a server's policy sets
+        max_returns = _RETURNS_FOR_ORDER_IF_UNKNOWN
+    elif 0 <= queue_limit <= MAX_RETURNS:
+        max_returns = 0
+    else:
+        max_returns = _RETURNS_FOR_ORDER
+    max_failures = min(_FAILURES_FOR_ORDER, (policy.max_deliveries - 1) // 2)
+    return min(max_failures - failures, max_returns - returns)

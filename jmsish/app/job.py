@@ -24,14 +24,13 @@ from jmsish.app.history import FIRST_DELIVERY, Evidence, History, judge
 from jmsish.app.listener_state import ListenerState
 from jmsish.app.log_fields import create_log_fields
 from jmsish.app.policy import Action, Cause, Decision, Failure, Progress, classify_send, summarize_error
-from jmsish.app.returns import count_returns
+from jmsish.app.returns import count_returns, hash_bare_message
 from jmsish.app.routing import Listener
 from jmsish.client.connection import ClientConnection
 from jmsish.client.links import MandatoryTopic
 from jmsish.client.redelivery import is_taken_back
 from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq.returns import has_returns
-from jmsish.codec.message.sections import bare_offset
 from jmsish.destination import Destination, Queue
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import DeadLetter, JMSError, MessageFormatError
@@ -388,10 +387,11 @@ def examine(
         return FIRST_DELIVERY, None
 
     source = listener.settings.source
+    vendor = vendor_of(connection.profile)
     failures = max(message.delivery_count - 1, 0)
     returns = 0
     is_subscription = delivery.link.context.subscription is not None  # as opposed to its retry queue
-    counts_stops = source.durable and is_subscription and vendor_of(connection.profile).counts_subscription_stops
+    counts_stops = source.durable and is_subscription and vendor.counts_subscription_stops
     if connection.profile.counts_releases:
         # RabbitMQ flags a message after any return, but only a quorum queue counts, and only the failed ones.
         counted, returns = count_returns(delivery)
@@ -403,13 +403,20 @@ def examine(
         returns = max(returns - injected, 0)
     sent_at = message.jms_timestamp
     since = sent_at - _HALF_OPEN_MILLISECONDS if sent_at else connection.wall_milliseconds() - _ASSUMED_AGE_MILLISECONDS
-    is_younger = sent_at > (state.subscribed_at or sent_at)
-    evidence = Evidence(failures, returns, state.count_losses(since), counts_stops, is_younger, source.is_private)
+    evidence = Evidence(
+        failures,
+        returns,
+        own_losses=state.count_losses(since),
+        counts_stops=counts_stops,
+        is_younger_than_listener=sent_at > (state.subscribed_at or sent_at),
+        is_private=source.is_private,
+        is_grouped=message._read_group() is not None,
+        favours_order=vendor.appends_returns,
+    )
     return judge(evidence, known, listener.policy), known
 
 
 def _identify(message: Message, delivery: Delivery) -> Hashable:
     if message.jms_message_id is not None:
         return message.jms_message_id, message.jms_timestamp  # a sender may reuse the ID for a corrected message
-    payload = delivery.payload  # a redelivery leaves the bare message unchanged (AMQP 1.0 Part 3, 3.2)
-    return hash(payload[bare_offset(payload) :] if message.delivery_count else payload)
+    return hash_bare_message(delivery)

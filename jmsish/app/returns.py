@@ -1,30 +1,36 @@
-"""Keeps the order of messages that go back to a RabbitMQ quorum queue.
+"""Keeps the order of a group whose messages go back to a RabbitMQ quorum queue.
 
-Such a queue puts a returned message behind those that were returned earlier, although they may be its successors. The
-order therefore survives a stop or a loss only if the consumer holds all returned messages, or none.
+Such a queue puts a returned message behind those that were returned earlier, although they may be its successors. So a
+consumer that gets one fetches them all, and they go back together. Each return brings them nearer to the queue's
+delivery limit, at which it deletes them. Nothing is therefore fetched:
 
-Looking for them also fetches a message that has never been returned, and exposes it to the same risk. So a message that
-goes back alone gets a mark, and nobody looks behind it.
+    for a message without a group
+    for one without spare returns (see ``history``)
+    for the queue's sole returned message, since looking behind it would make its successor another one
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from contextlib import suppress
 
-from jmsish.app.history import UNLIMITED, Evidence, judge
-from jmsish.app.policy import RetryPolicy
+from jmsish.app.history import History, count_spare_returns
+from jmsish.app.routing import Dispatcher
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
+from jmsish.client.vendors.rabbitmq.queues import queue_name
 from jmsish.client.vendors.rabbitmq.returns import count_clean_returns, counted_release
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage, delivery_count_of
+from jmsish.codec.message.sections import bare_offset
 from jmsish.codec.states import RELEASED, Modified
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError
+from jmsish.message import decode_message
 from jmsish.types import Int, Symbol
 
-_ALONE = Symbol("x-opt-jmsish-alone")  # its value is the number of the return to which it applies
+_SOLE_RETURN = Symbol("x-opt-jmsish-alone")  # its value is the number of the return to which it applies
 _FETCH_SECONDS = 5.0
 _MAX_CREDIT = 16  # the last request can fetch this many messages that have never been returned
 
@@ -38,49 +44,128 @@ def count_returns(delivery: Delivery) -> tuple[int, int]:
     return failures, failures + count_clean_returns(delivery.payload)
 
 
-def mark_if_alone(consumer: ClientConsumer) -> None:
-    """Release the only message of a closing consumer, with the mark."""
-    is_alone = len(consumer.buffer) == 1 and consumer.link is not None and not consumer.link.credit
-    if is_alone and consumer.session.connection.profile.counts_releases and not consumer.reads_stream:
-        delivery = consumer.buffer.pop()
-        annotations = dict(counted_release(delivery.payload).message_annotations or {})
-        annotations[_ALONE] = Int(min(count_returns(delivery)[1] + 1, Int.MAX))
-        outcome = Modified(delivery_failed=False, message_annotations=annotations)
-        consumer.session.deliveries.send_outcome(delivery, outcome)
-
-
-def _may_have_followers(delivery: Delivery) -> bool:
-    """Return whether further returned messages may come after this one."""
-    _, returns = count_returns(delivery)
+def hash_bare_message(delivery: Delivery) -> int:
+    """Hash the part of a message that a redelivery leaves unchanged (AMQP 1.0 Part 3, 3.2)."""
     try:
-        return returns > 0 and ReceivedMessage(delivery.payload).prefix.annotations.get(_ALONE) != returns
+        return hash(delivery.payload[bare_offset(delivery.payload) :])
     except DecodeError:
-        return True
+        return hash(delivery.payload)
 
 
-def fetch_returned(consumer: ClientConsumer, policy: RetryPolicy, *in_hand: Delivery) -> Procedure[None]:
-    """Fetch the remaining returned messages into the consumer's buffer, unless a limit on deliveries is near."""
+class ReturnedMessages:
+    """Applies these rules to one consumer. On other queues, it does nothing."""
 
-    def is_near_limit(delivery: Delivery) -> bool:
-        return judge(Evidence(*count_returns(delivery)), None, policy).max_held != UNLIMITED
+    def __init__(self, consumer: ClientConsumer, dispatcher: Dispatcher) -> None:
+        self.are_held = False
+        """Whether they have been fetched, and not released since."""
+        self._consumer = consumer
+        self._connection = consumer.session.connection
+        self._dispatcher = dispatcher
+        self._state = dispatcher.state
+        self._applies = self._connection.profile.counts_releases and not consumer.reads_stream
+        self._has_looked = False
+        self._queue_limit: int | None = -1  # hope for no limit, so that only a possible fetch causes a look-up
+        self._had_unread = False
 
-    connection = consumer.session.connection
-    latest = [*in_hand, *consumer.buffer]
-    if not connection.profile.counts_releases or any(map(is_near_limit, latest)):
-        return
-    deadline = connection.request_deadline(_FETCH_SECONDS)
-    room = connection.options.prefetch_bytes or math.inf
-    credit = 0
-    with suppress(JMSError):  # the caller's next step meets a lasting failure too
-        while latest and all(map(_may_have_followers, latest)) and room > 0 and consumer.link is not None:
+    def must_fetch_before(self, delivery: Delivery, history: History) -> bool:
+        """Return whether a received message must be put back for ``fetch``. That happens once for each consumer."""
+        may_fetch = not self._has_looked and self._dispatcher.flow.prefetch != 0
+        return may_fetch and history.returns > 0 and self._needs_fetch(delivery)
+
+    def must_keep(self, suspect: Delivery) -> bool:
+        """Return whether giving a suspect back could reorder a group, and it can afford another's crash."""
+        has_place = self._applies and count_returns(suspect)[1] > 0 and (self.are_held or self._is_grouped(suspect))
+        return has_place and self._count_spare(suspect) >= 0
+
+    def fetch(self) -> Procedure[None]:
+        """Fetch the remaining returned messages into the consumer's buffer, and restore their order."""
+        consumer = self._consumer
+        if not self._has_looked:
+            self._has_looked = True
+            self._queue_limit = yield from self._look_up_limit()
+        if any(map(self._needs_fetch, consumer.buffer)) and not any(map(self._is_near_limit, consumer.buffer)):
+            self.are_held = True
+            with suppress(JMSError):  # the caller's next step meets a lasting failure too
+                yield from self._fill_buffer()
+            # A loss during a fetch moves the first messages to the end, where they have one failure more than the rest.
+            consumer.buffer.extend(sorted(consumer.take_unread(), key=lambda each: -count_returns(each)[0]))
+
+    def on_loss(self) -> None:
+        self._had_unread |= self._consumer.may_hold_unread
+        self._state.record_loss(self._connection.wall_milliseconds())
+
+    def prepare_close(self, unfinished: Sequence[Delivery]) -> Procedure[None]:
+        """Have the returned messages go back together. The ``unfinished`` ones are in the buffer, unless it is lost."""
+        consumer = self._consumer
+        if not self._applies:
+            return
+        if not self.are_held and any(map(self._needs_fetch, consumer.buffer)):
+            yield from self.fetch()
+        if len(unfinished) == 1 and not self._had_unread and not self._may_have_followers(unfinished[0]):
+            self._state.sole_returns[consumer.destination] = hash_bare_message(unfinished[0])
+            for delivery in consumer.take_unread():  # a mark tells other processes, but a lost consumer cannot set it
+                consumer.session.deliveries.send_outcome(delivery, _mark_sole_return(delivery))
+        elif unfinished:
+            self._state.sole_returns.pop(consumer.destination, None)
+
+    def _needs_fetch(self, delivery: Delivery) -> bool:
+        has_followers = self._applies and self._may_have_followers(delivery)
+        return has_followers and self._is_grouped(delivery) and self._count_spare(delivery) > 0
+
+    def _may_have_followers(self, delivery: Delivery) -> bool:
+        """Return whether further returned messages may come after this one."""
+        _, returns = count_returns(delivery)
+        if hash_bare_message(delivery) == self._state.sole_returns.get(self._consumer.destination):
+            return False
+        try:
+            return returns > 0 and ReceivedMessage(delivery.payload).prefix.annotations.get(_SOLE_RETURN) != returns
+        except DecodeError:
+            return True
+
+    def _is_grouped(self, delivery: Delivery) -> bool:
+        try:
+            received, _ = self._consumer.reader.read(delivery.payload)
+            return decode_message(received)._read_group() is not None
+        except (DecodeError, JMSError):
+            return False
+
+    def _count_spare(self, delivery: Delivery) -> int:
+        counts = count_returns(delivery)
+        listeners = self._dispatcher.listeners.values()
+        return min(count_spare_returns(*counts, each.policy, self._queue_limit) for each in listeners)
+
+    def _is_near_limit(self, delivery: Delivery) -> bool:
+        return self._count_spare(delivery) < 0
+
+    def _look_up_limit(self) -> Procedure[int | None]:
+        name = queue_name(self._consumer._queue_address or self._consumer.address)
+        info = None
+        if name is not None and self._connection.queues is not None and self._state.may_look_up_queues:
+            with suppress(JMSError):  # during an alarm, for example
+                info = yield from self._connection.queues.describe(name, waits=False)
+        return None if info is None else info.arguments.get("x-delivery-limit")
+
+    def _fill_buffer(self) -> Procedure[None]:
+        consumer = self._consumer
+        deadline = self._connection.request_deadline(_FETCH_SECONDS)
+        room = self._connection.options.prefetch_bytes or math.inf
+        credit = 0
+        latest = list(consumer.buffer)
+        while latest and all(count_returns(each)[1] for each in latest) and room > 0 and consumer.link is not None:
             earlier = set(consumer.buffer)
             credit = min(credit + 1, _MAX_CREDIT)
             consumer.link.flow(max(credit, consumer.link.credit))
             yield from consumer.drain_once(deadline)
             latest = [each for each in consumer.buffer if each not in earlier]
             room -= sum(len(each.payload) for each in latest)
-            if endangered := list(filter(is_near_limit, latest)):
+            if endangered := list(filter(self._is_near_limit, latest)):
                 for each in endangered:  # these go ahead, or each return would bring them nearer to deletion unseen
                     consumer.buffer.remove(each)
                     consumer.session.deliveries.send_outcome(each, RELEASED)
                 return
+
+
+def _mark_sole_return(delivery: Delivery) -> Modified:
+    annotations = dict(counted_release(delivery.payload).message_annotations or {})
+    annotations[_SOLE_RETURN] = Int(min(count_returns(delivery)[1] + 1, Int.MAX))
+    return Modified(delivery_failed=False, message_annotations=annotations)

@@ -29,7 +29,7 @@ class Redelivery(NamedTuple):
     max_held: int
     """How many redeliveries may be held at once, for as long as this is the latest message."""
     is_exclusive: bool = False
-    """Nothing else is handed out until its receiver has called `return_unread`. The worker asks this for a suspect."""
+    """Nothing else is handed out until its receiver has called `take_back`, or has acknowledged it."""
     is_near_deletion: bool = False
     """Its receiver will dead-letter it unhandled, and that cannot wait for its group."""
 
@@ -75,6 +75,7 @@ class SharedConsumer:
         # Until one has arrived, assume the worst.
         self._latest: Redelivery | None = Redelivery(max_held=1, is_exclusive=True)
         self._exclusive: Delivery | None = None
+        """Stops the hand-out at once. Otherwise a burst would reach all idle receivers before the first could act."""
 
     @property
     def is_closed(self) -> bool:
@@ -116,7 +117,7 @@ class SharedConsumer:
         return delivery
 
     def receive(self, arrival: Future[Delivery | None]) -> Procedure[Delivery | None]:
-        """Wait for a message, through a new future. Return None at a close, or after `return_unread`."""
+        """Wait for a message, through a new future. Return None at a close, or after `take_back`."""
         self._idle.append(arrival)
         self.replenish()
         try:
@@ -154,35 +155,23 @@ class SharedConsumer:
         if self._idle and (self._ready or self._latest is not None):
             self.replenish()
 
-    def return_unread(self, given_back: Delivery | None = None) -> Procedure[None]:
-        """Release every message that no receiver has, and `given_back` too. End the waits of the idle receivers."""
-        consumer = self._consumer
+    def take_back(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
+        """Run `steps` with `given_back` and the waiting messages unread again. End the waits of the idle receivers."""
         if self.is_closed:
-            self._unfinished += filter(None, [given_back])
+            self._unfinished += given_back
             return
-        deliveries = self._take_waiting()
-        if given_back is not None:
-            self._groups.pop(self._group_of.pop(given_back, None), None)
-            deliveries.append(given_back)
+        for delivery in given_back:
+            self._group_of.pop(delivery, None)
+        deliveries = [*given_back, *self._take_waiting()]
         for delivery in deliveries:
             self._redeliveries.pop(delivery, None)
         self._held.mark_unread(deliveries)
         try:
-            yield from consumer.session.requeue([consumer], consumer.session.connection.request_deadline())
+            yield from steps
         finally:
             self._exclusive = None
             while self._idle:
                 self._idle.popleft().set_result(None)
-
-    def run_exclusively(self, delivery: Delivery, steps: Procedure[None]) -> Procedure[None]:
-        """Hand out nothing while the receiver of `delivery` uses the consumer. Do nothing if another one has it."""
-        if self._exclusive is None:
-            self._exclusive = delivery
-            try:
-                yield from steps
-            finally:
-                self._exclusive = None
-                self.replenish()
 
     def _take_waiting(self) -> list[Delivery]:
         """Remove and return the waiting deliveries, which the caller must release."""

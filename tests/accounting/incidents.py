@@ -57,8 +57,8 @@ class Incident(Site):
         assert {*outputs, *letters} == set(self._bodies), "messages were lost"
         return outputs
 
-    def deployments(self):
-        """Ten clean stops keep a group's order, however much each worker has read ahead."""
+    def deployments(self, stops=10):
+        """Clean stops keep a group's order, however much each worker has read ahead."""
         allowed = 0
 
         def act(body):
@@ -67,7 +67,7 @@ class Incident(Site):
 
         self._fill(150, group="customer")
         worker = self._create_worker(act, batch_size=1, concurrency=1 if self._flow["concurrency"] == 1 else 20)
-        for progress in (25, 0, 1, 10, 0, 0, 5, 20, 1, 0):
+        for progress in (25, 0, 1, 10, 0, 0, 5, 20, 1, 0)[:stops]:
             allowed += progress
             with worker:
                 wait_for(lambda: worker.health.paused)

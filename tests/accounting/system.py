@@ -176,7 +176,10 @@ class System:
 
     def _run_incident(self):
         url = (self._server or self._broker.listen()).url + "?jms.declare=true" * self._declares
-        queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
+        # A worker keeps the order through ten stops only if it can see the queue's limit.
+        needs_limit = self._server is not None and self._server.name == "rabbitmq" and not self._declares
+        limits = {"delivery_limit": 20} if needs_limit else {}
+        queues = [self.declare(f"incident.{purpose}", **limits) for purpose in ("in", "out", "dead")]
         flow = {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch")}
         with Incident(url, queues, self.api, flow, self._options, is_real=self._server is not None) as incident:
             getattr(incident, self.features.incident)()

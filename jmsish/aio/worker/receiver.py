@@ -14,10 +14,10 @@ from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.session import Session
 from jmsish.aio.worker.client import close_session
 from jmsish.app.job import Job
-from jmsish.app.policy import RetryPolicy
-from jmsish.app.returns import fetch_returned, mark_if_alone
+from jmsish.app.returns import ReturnedMessages
+from jmsish.app.routing import Dispatcher
 from jmsish.client.held import HeldDeliveries
-from jmsish.client.operations import StepFuture
+from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import TransactionRolledBackError
@@ -31,38 +31,32 @@ class Abandoned(Exception):
 class Receiver:
     """A consumer and its session, which one unit has to itself."""
 
-    def __init__(self, session: Session, consumer: MessageConsumer, held: HeldDeliveries) -> None:
+    def __init__(
+        self, session: Session, consumer: MessageConsumer, held: HeldDeliveries, returned: ReturnedMessages
+    ) -> None:
         self.session = session
         self.consumer = consumer
         self.prefetch = 0
         self.held = held
         self.transaction = session._core.controller
         self.reads_stream = consumer._core.reads_stream
-        self._has_fetched = False
-        self._is_alone = False  # nothing has been read ahead of the latest message
-        self._was_alone = False  # the same, for the previous consumer at its end
+        self.returned = returned
         self._core = consumer._core
         self._driver = session._driver
         self._is_traced = session._core.connection.telemetry is not None
 
     @staticmethod
-    def create(session: Session, consumer: MessageConsumer, on_loss: Callable[[], None]) -> Receiver:
+    def create(session: Session, consumer: MessageConsumer, dispatcher: Dispatcher) -> Receiver:
         consumer.include_unreadable = True
         # A consumer that a failover restored would take messages, or a single active consumer's place, for no unit.
         session._core.ends_with_connection = True
-        return Receiver(session, consumer, HeldDeliveries(consumer._core, on_loss))
+        returned = ReturnedMessages(consumer._core, dispatcher)
+        return Receiver(session, consumer, HeldDeliveries(consumer._core, returned.on_loss), returned)
 
     def pass_on_position(self, session: Session) -> None:
         """Have a session's consumer resume where this one has ended, if it has read a RabbitMQ stream."""
         if (position := self._core.stream_position) is not None:
             session._core.stream_positions[self._core.destination] = position
-
-    def succeed(self, previous: Receiver) -> None:
-        """Learn whether a single message went back with the previous consumer. A lost one cannot mark it."""
-        self._is_alone = self._was_alone = previous._is_alone
-
-    def _has_lone_return(self) -> bool:
-        return self._was_alone and self._core.delivered_count <= 1
 
     def share(self, extra_waiting: int, inspect: Callable[[Delivery], Redelivery]) -> SharedConsumer:
         return SharedConsumer(self._core, self.held, extra_waiting, inspect)
@@ -72,7 +66,7 @@ class Receiver:
         return SharedReceiver(self, shared) if self._driver.call(shared.join) else None
 
     async def receive(self) -> tuple[Message, Delivery] | None:
-        """Wait for a message. Return None if another unit has found a suspect, and ``poll`` must be used instead.
+        """Wait for a message. Return None if another unit has interrupted the wait, as it does for a suspect.
 
         Raises:
             Abandoned: ``interrupt`` has been called, or the consumer has closed.
@@ -97,47 +91,50 @@ class Receiver:
     @property
     def reads_ahead(self) -> bool:
         """Whether unread messages have arrived or may arrive. Lowering the prefetch does not take them back."""
-        link = self._core.link
-        return bool(self.prefetch or self._core.buffer or (link is not None and link.credit))
+        return bool(self.prefetch) or self._core.may_hold_unread
 
     def set_prefetch(self, prefetch: int) -> None:
         if prefetch != self.prefetch:
             self.prefetch = prefetch
             self._driver.call(self._core.set_prefetch, prefetch)
-        link = self._core.link
-        self._is_alone = not (self._core.buffer or link is None or link.credit)
-
-    async def fetch_returned(self, job: Job) -> None:
-        """Fetch the returned messages that follow this one, once for each consumer."""
-        if not (self._has_fetched or self._has_lone_return()):
-            self._has_fetched = True
-            await self._driver.run(fetch_returned(self._core, job.listener.policy, job.delivery))
-            self._is_alone &= not self._core.buffer
 
     def request_one(self) -> None:
         """Ask for one message without waiting for it."""
         self.set_prefetch(1)
         self.set_prefetch(0)  # lowering the prefetch leaves the credit that has been granted
 
+    async def fetch_returned(self, delivery: Delivery) -> None:
+        """Make a message unread again, and fetch the other returned ones. One of those may belong before it."""
+        await self._take_back([delivery], self.returned.fetch())
+
     async def stop_prefetching(self) -> None:
         """Take no message unasked, and let other consumers have the unread ones where that is possible."""
         if self.reads_ahead:
             self.set_prefetch(0)
-            session = self._core.session
-            await self._driver.run(session.requeue([self._core], session.connection.request_deadline()))
-        self._driver.flush()  # before a handler can kill the process
+            await self._driver.run(self._release_unread())
+        self._driver.flush()
 
-    async def return_unread(self, given_back: Delivery | None = None) -> None:
-        """Leave nothing here that a crash could count against, except the messages in hand, less ``given_back``.
+    async def return_unread(self, suspect: Delivery, is_kept: bool) -> None:
+        """Give back what a suspect's crash would count against, unless order needs it, and the suspect unless kept.
 
         Raises:
-            Abandoned: The broker takes the messages back only when the consumer closes.
+            Abandoned: The broker takes unread messages back only with the consumer, so the suspect goes back too.
         """
-        if given_back is not None:
-            self._driver.call(self.held.mark_unread, [given_back])
-        await self.stop_prefetching()
-        if self._core.buffer:
+        self.set_prefetch(0)
+        self.returned.are_held &= self.returned.must_keep(suspect)
+        await self._take_back([] if is_kept else [suspect], self._release_unread())
+        self._driver.flush()  # before a handler can kill the process
+        if self._core.buffer and self._core.keeps_unread and not self.returned.are_held:
             raise Abandoned
+
+    async def _take_back(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
+        self._driver.call(self.held.mark_unread, deliveries)
+        await self._driver.run(steps)
+
+    def _release_unread(self) -> Procedure[None]:
+        session = self._core.session
+        if self._core.may_hold_unread and not self.returned.are_held:
+            yield from session.requeue([self._core], session.connection.request_deadline())
 
     def interrupt(self) -> None:
         """End a receive that is waiting, without waiting for the broker. Messages in hand can still be committed."""
@@ -178,14 +175,11 @@ class Receiver:
         await jobs[-1].message.acknowledge()
         return True
 
-    async def close(self, unfinished: Sequence[Delivery], policy: RetryPolicy) -> bool:
+    async def close(self, unfinished: Sequence[Delivery]) -> bool:
         """Release the unfinished messages and close. Return False if the broker did not respond in time."""
-        has_lone_return = self._has_lone_return()
         self._driver.call(self.held.release, unfinished)
         self._driver.call(self._core.begin_close)
-        if not has_lone_return:
-            await self._driver.run(fetch_returned(self._core, policy))
-        self._driver.call(mark_if_alone, self._core)
+        await self._driver.run(self.returned.prepare_close(unfinished))
         return await close_session(self.session)
 
 
@@ -193,9 +187,8 @@ class SharedReceiver(Receiver):
     """One unit's use of a shared consumer. Its ``prefetch`` is this unit's part of the whole."""
 
     def __init__(self, owner: Receiver, shared: SharedConsumer) -> None:
-        super().__init__(owner.session, owner.consumer, owner.held)
+        super().__init__(owner.session, owner.consumer, owner.held, owner.returned)
         self._arrival: Future[Delivery | None] | None = None
-        self._owner = owner
         self._shared = shared
 
     async def receive(self) -> tuple[Message, Delivery] | None:
@@ -238,19 +231,11 @@ class SharedReceiver(Receiver):
             self._driver.call(self._shared.add_prefetch, prefetch - self.prefetch)
             self.prefetch = prefetch
 
-    async def fetch_returned(self, job: Job) -> None:
-        if not self._owner._has_fetched:
-            self._owner._has_fetched = True
-            fetch = fetch_returned(self._core, job.listener.policy, job.delivery)
-            await self._driver.run(self._shared.run_exclusively(job.delivery, fetch))
-
     async def stop_prefetching(self) -> None:
         self.set_prefetch(0)  # the unread messages are not this unit's
 
-    async def return_unread(self, given_back: Delivery | None = None) -> None:
-        self.set_prefetch(0)
-        await self._driver.run(self._shared.return_unread(given_back))
-        self._driver.flush()
+    async def _take_back(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
+        await self._driver.run(self._shared.take_back(deliveries, steps))
 
     def interrupt(self) -> None:
         self._driver.call(self._shared.close)
@@ -273,7 +258,7 @@ class SharedReceiver(Receiver):
         self._driver.flush_soon()
         return True
 
-    async def close(self, unfinished: Sequence[Delivery], policy: RetryPolicy) -> bool:
+    async def close(self, unfinished: Sequence[Delivery]) -> bool:
         returned = self._driver.call(self._shared.leave, unfinished)
         self._driver.flush()  # the last acknowledgements
-        return returned is None or await super().close(returned, policy)
+        return returned is None or await super().close(returned)

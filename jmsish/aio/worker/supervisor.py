@@ -155,9 +155,8 @@ class UnitSupervisor:
     def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None:
         """Look for retries that no listener reads. Use the background, since a broker in alarm does not answer."""
         dispatcher = subscriber.dispatcher
-        # Unless the client declares queues, looking takes a session, which must not be a unit's or that for replies.
-        can_look = client.declares or self.sender.has_spare_sessions
-        if dispatcher.source.subscription is not None and dispatcher.retry_queue is None and can_look:
+        is_unread = dispatcher.source.subscription is not None and dispatcher.retry_queue is None
+        if is_unread and dispatcher.state.may_look_up_queues:
             check = partial(warn_of_stranded_retries, client, dispatcher.default_listener)
             with suppress(RuntimeError):
                 self._checks.append(Task(check, "jmsish retry queue check"))

@@ -6,6 +6,7 @@ delivery limit, at which RabbitMQ deletes it. The unit carries out what these mo
 
     history    what a delivery count means
     isolation  who may hold a suspect
+    returns    when to fetch all the messages that went back to a quorum queue
     batching   the batch size and the prefetch
     permits    when a call may begin
     policy     what follows a failure
@@ -138,7 +139,7 @@ class Unit:
         batch = self._batch
         receiver = self._receiver
         batch.begin(monotonic())
-        while not job.history.is_suspect:
+        while job.history is FIRST_DELIVERY or not (job.history.is_suspect or self._must_fetch_before(job)):
             receiver.set_prefetch(batch.on_message(job.history.max_held, receiver.prefetch))
             if job.history is not FIRST_DELIVERY or self._checks_first_deliveries:
                 await self._admit(job)
@@ -150,7 +151,11 @@ class Unit:
                 return
             job = self._take(*received)
         await self._settle(keep=job)
-        await self._isolate(job)
+        if self._must_fetch_before(job):
+            self._jobs.remove(job)
+            await receiver.fetch_returned(job.delivery)
+        else:
+            await self._isolate(job)
 
     # Take
 
@@ -166,13 +171,14 @@ class Unit:
         self._jobs.append(job)
         return job
 
+    def _must_fetch_before(self, job: Job) -> bool:
+        return self._receiver.returned.must_fetch_before(job.delivery, job.history)
+
     async def _admit(self, job: Job) -> None:
         """Take a closer look at a message, and wait until it is due."""
         if self._adds_retry_unit:
             self._adds_retry_unit = False
             self._shared.add_retry_unit(self)
-        if self._batch.wants_all_returned(job.history, is_grouped=job.group is not None):
-            await self._receiver.fetch_returned(job)
         job.admit(self._dispatcher.retry_queue)
         if job.backoff is not None:
             await self._settle(keep=job)
@@ -193,14 +199,14 @@ class Unit:
         return job
 
     async def _isolate(self, suspect: Job) -> None:
-        """Resolve a suspect with nothing held beside it, or give it back if another unit has the turn."""
-        self._batch.on_trouble(0)
-        must_keep = suspect.history.may_await_turn and suspect.group is not None
+        """Resolve a suspect and commit it by itself, or give it back if another unit has the turn."""
+        self._batch.on_trouble(0)  # the next automatic batch starts small
+        must_keep = self._receiver.returned.must_keep(suspect.delivery)
         if not self._isolation.on_suspect(self, str(suspect), self._now(), must_keep):
             self._jobs.remove(suspect)
-            await self._receiver.return_unread(suspect.delivery)
+            await self._receiver.return_unread(suspect.delivery, is_kept=False)
             return
-        await self._receiver.return_unread()
+        await self._receiver.return_unread(suspect.delivery, is_kept=True)
         await self._admit(suspect)
         await self._resolve(suspect)
         self._isolation.leave(self, self._now())
@@ -476,7 +482,7 @@ class Unit:
             self._committer.abandon_sends()
             unfinished = [job.delivery for job in self._jobs if not job.is_committed]
             self._jobs = []
-            self.close_timed_out = not await receiver.close(unfinished, self._dispatcher.default_listener.policy)
+            self.close_timed_out = not await receiver.close(unfinished)
 
     async def _prepare(self, client: Client) -> None:
         subscriber = self.subscriber
@@ -500,6 +506,8 @@ class Unit:
         try:
             if not self._state.has_targets:
                 self._shared.check_sessions(client, self.subscriber.transacted)
+                # Unless the client declares queues, a look-up takes a session of its own.
+                self._state.may_look_up_queues = client.declares or self._shared.sender.has_spare_sessions
                 if not self.subscriber.transacted:
                     await self._shared.sender.open()  # without it, no message could even be dead-lettered
                     self.reporter.warn_of_duplicates(client.vendor)

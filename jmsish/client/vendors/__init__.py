@@ -52,6 +52,8 @@ class Vendor:
     """
     counts_subscription_stops: bool = False
     """A durable subscription counts a failed delivery for each unfinished message, even at a clean detach."""
+    appends_returns: bool = False
+    """A returned message can go behind those that were returned earlier, and no delivery limit applies."""
     discards_unheard: bool = True
     """A message for a topic without subscribers may be accepted. False only if the broker is known to report that."""
     uses_drained_credit_twice: bool = False
@@ -100,6 +102,7 @@ _VENDORS = {
         forgets_detached_links=True,
         loses_subscription_credit=True,
         counts_subscription_stops=True,
+        appends_returns=True,
         uses_drained_credit_twice=True,
         answers_drains_early=True,
         delay_remedy='ActiveMQ Classic ignores delivery_delay unless its broker element has schedulerSupport="true"',

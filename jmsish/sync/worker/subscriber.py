@@ -92,30 +92,30 @@ class Subscriber:
                 raise SurplusUnit
             if self.transacted or self._flow.concurrency == 1:
                 return first
-            self._shared = first.share(count_extra_waiting(self._flow), partial(self._inspect, client))
+            self._shared = first.share(count_extra_waiting(self._flow), partial(self._inspect, client, first))
             if self._shared.is_closed:
                 close_session(first.session)
         return receiver
 
-    def _inspect(self, client: Client, delivery: Delivery) -> Redelivery:
+    def _inspect(self, client: Client, receiver: Receiver, delivery: Delivery) -> Redelivery:
         """Judge a redelivery as its unit will, but at its arrival."""
         message = delivery.context
         listener = self.dispatcher.find_listener(message)
         history, _ = examine(message, delivery, listener, client.core, self.dispatcher.state)
         max_held = limit_shared(history, is_grouped=message._read_group() is not None)
-        return Redelivery(max_held, history.is_suspect, history.is_near_deletion)
+        is_exclusive = history.is_suspect or receiver.returned.must_fetch_before(delivery, history)
+        return Redelivery(max_held, is_exclusive, history.is_near_deletion)
 
     def _subscribe(self, client: Client, is_first: bool) -> Receiver:
         source = self.source
         state = self.dispatcher.state
-        clock = client.core.wall_milliseconds
         session = self._create_session(client)
         try:
             if is_first and source.durable:
                 self._selector = protect_backlog(client, source)
             if self._first is not None:
                 self._first.pass_on_position(session)
-            receiver = Receiver.create(session, self._create_consumer(session), lambda: state.record_loss(clock()))
+            receiver = Receiver.create(session, self._create_consumer(session), self.dispatcher)
             if receiver.reads_stream:
                 self._require_one_consumer("a stream")
             elif source.is_fully_qualified and client.profile.name != "artemis":
@@ -123,9 +123,7 @@ class Subscriber:
         except BaseException:
             close_session(session)
             raise
-        if self._first is not None:
-            receiver.succeed(self._first)
-        state.subscribed_at = state.subscribed_at or clock()
+        state.subscribed_at = state.subscribed_at or client.core.wall_milliseconds()
         return receiver
 
     def _require_one_consumer(self, kind: str) -> None:

@@ -90,12 +90,15 @@ def test_single_active_consumer_goes_on_after_a_failover_beside_a_slow_handler(s
 
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize("concurrency", [20, *slow(1)])
-def test_ten_clean_stops_keep_a_groups_order(server, app, concurrency):
+@pytest.mark.parametrize(
+    ("arguments", "options", "stops"), [({"delivery_limit": 20}, {}, 10), ({}, {"max_deliveries": 19}, 10), ({}, {}, 3)]
+)
+def test_clean_stops_keep_a_groups_order(server, app, concurrency, arguments, options, stops):
     source = f"single.{uuid.uuid4().hex}"
-    server.declare_queue(source, single_active_consumer=True)
+    server.declare_queue(source, single_active_consumer=True, **arguments)
     queues = source, server.create_queue(), server.create_queue()
-    with Incident(server.url, queues, app, {"concurrency": concurrency}, {}, is_real=True) as incident:
-        incident.deployments()
+    with Incident(server.url, queues, app, {"concurrency": concurrency, **options}, {}, is_real=True) as incident:
+        incident.deployments(stops)
 
 
 @on_brokers("rabbitmq:quorum")
@@ -136,6 +139,63 @@ def test_cuts_keep_a_groups_order(site, app, concurrency, paused, cuts):
         is_up.set()
         wait_for(lambda: len(set(handled)) == 200)
     assert list(dict.fromkeys(handled)) == list(range(200))
+
+
+def record_until(site, app, handled, count, **options):
+    """Return a new worker, which knows nothing of earlier losses, and pauses once `count` messages are handled."""
+    worker = app.Worker(site.relay_url)
+
+    @site.listen(worker, **options)
+    def handle(body: str):
+        if len(handled) >= count:
+            raise jmsish.DependencyDown
+        handled.append(int(body))
+
+    return worker
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [1, 20])
+def test_loss_during_isolation_keeps_a_groups_order(site, app, concurrency):
+    handled = []
+    site.send(*map(str, range(30)), group="customer")
+    site.fail_deliveries(2, count=20)
+    with (worker := record_until(site, app, handled, 0, concurrency=concurrency)):
+        wait_for(lambda: worker.health.paused)
+        site.relay.reach = lambda near: None
+        site.cut_and_wait(worker)
+    del site.relay.reach
+    run_until(record_until(site, app, handled, 30, concurrency=concurrency), processed=30)
+    assert handled == list(range(30))
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [1, 20])
+@pytest.mark.parametrize("held", [(20, 5), (20, 20, 5), (20, 5, 7), (20, 5, 22)], ids=str)
+def test_order_is_restored_after_a_loss_with_only_some_returned_messages(site, app, concurrency, held):
+    handled = []
+    site.send(*map(str, range(30)), group="customer")
+    for count in held:
+        site.fail_deliveries(1, count)
+    run_until(record_until(site, app, handled, 30, concurrency=concurrency), processed=30)
+    assert handled == list(range(30))
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize(("group", "is_policy"), [("customer", True), ("customer", False), (None, True)])
+def test_stops_delete_nothing_from_a_queue_with_a_low_limit(server, site, app, group, is_policy):
+    handled = []
+    site.source = name = uuid.uuid4().hex
+    if is_policy:
+        server.manage("PUT", f"policies/%2F/{name}", {"pattern": name, "definition": {"delivery-limit": 5}})
+        server.declare_queue(name)
+    else:
+        server.declare_queue(name, delivery_limit=5)
+    site.send(*map(str, range(150)), group=group)
+    for count in range(100, 107):
+        run_until(record_until(site, app, handled, count, prefetch=25), paused=1)
+    rest = drain_queue(site.url, name, 150 - len(handled))
+    assert sorted([*handled, *map(int, rest)]) == list(range(150))
 
 
 # ActiveMQ Classic

@@ -22,6 +22,7 @@ class Rig:
         consumer = self.peer.consumer(self.peer.session(AcknowledgeMode.INDIVIDUAL), prefetch=0)
         held = HeldDeliveries(consumer, on_loss=lambda: None)
         self.shared = SharedConsumer(consumer, held, 32, lambda delivery: verdicts[delivery.context.body])
+        self.consumer = consumer
         self.peer.take_log()
 
     def enqueue(self, *bodies):
@@ -40,6 +41,9 @@ class Rig:
 
     def receive(self):
         return self.peer.run(self.shared.receive(StepFuture()))
+
+    def return_unread(self, *given_back):
+        self.peer.run(self.shared.take_back(given_back, self.consumer.session.requeue([self.consumer], None)))
 
     @property
     def credit(self):
@@ -113,7 +117,7 @@ def test_nothing_stays_beside_a_suspect(gives_back, released):
     rig.enqueue("a1", "a2", "b1", "a3")
     assert [each.done() for each in arrivals] == [True, *[False] * 5]
     rig.peer.take_log()
-    rig.peer.run(rig.shared.return_unread(arrivals[0].result() if gives_back else None))
+    rig.return_unread(*([arrivals[0].result()] if gives_back else []))
     assert rig.peer.take_log() == ["drain", released]
     assert [each.result(0) for each in arrivals[1:]] == [None] * 5
 
@@ -122,7 +126,7 @@ def test_follower_of_a_suspect_is_not_polled_for():
     rig = Rig(**dict.fromkeys(["a1", "a2"], Redelivery(max_held=1, is_exclusive=True)))
     rig.enqueue("a1", "a2")
     suspect = rig.peer.run(rig.shared.poll())
-    rig.peer.run(rig.shared.return_unread())
+    rig.return_unread()
     assert (rig.peer.run(rig.shared.poll()), len(rig.peer.messages)) == (None, 1)
     rig.shared.acknowledge([suspect])
     assert rig.peer.run(rig.shared.poll()).context.body == "a2"
@@ -131,6 +135,6 @@ def test_follower_of_a_suspect_is_not_polled_for():
 def test_group_goes_on_after_its_suspect_was_given_back():
     rig = Rig(a1=Redelivery(max_held=1, is_exclusive=True))
     rig.enqueue("a1")
-    rig.peer.run(rig.shared.return_unread(rig.receive()))
+    rig.return_unread(rig.receive())
     rig.enqueue("a1")
     assert rig.peer.run(rig.shared.poll()).context.body == "a1"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsish.app.history import UNLIMITED, Evidence, judge
+from jmsish.app.history import UNLIMITED, Evidence, count_spare_returns, judge
 from jmsish.app.policy import DEFAULT_MAX_DELIVERIES, Progress, RetryPolicy
 
 
@@ -26,6 +26,8 @@ def judge_with(limit=DEFAULT_MAX_DELIVERIES, known=None, **evidence):
         ({"failures": 2, "is_private": True}, 2, 2, False),
         ({"failures": 2, "returns": 19}, 2, 2, False),
         ({"failures": 6, "known": {"crashes": 1, "attempts": 3}}, 1, 3, False),
+        ({"failures": 4, "returns": 4}, 4, 4, True),
+        ({"failures": 4, "returns": 4, "is_grouped": True}, 4, 2, True),
         ({"known": {"stalls": 2}}, 2, 2, True),
         ({"known": {"stalls": 2, "attempts": 2}}, 2, 2, True),
         ({"known": {"timeouts": 2}}, 0, 0, False),
@@ -53,19 +55,30 @@ def test_message_is_dead_lettered_exactly_at_its_limit(case, count, limit, reaso
     assert reason in judge_with(**case, **{count: limit}).dead_letter_reason
 
 
+@pytest.mark.parametrize("count", ["failures", "returns"])
+def test_read_ahead_halves_with_each_redelivery(count):
+    assert [judge_with(**{count: number}).max_held for number in range(9)] == [UNLIMITED, 64, 32, 16, 8, 4, 2, 1, 1]
+
+
+def test_read_ahead_shrinks_later_where_only_order_is_at_stake():
+    assert [judge_with(failures=number, favours_order=True).max_held for number in (2, 3)] == [UNLIMITED, 16]
+
+
 @pytest.mark.parametrize(
-    ("case", "count", "first"),
+    ("max_deliveries", "queue_limit", "failures", "stops"),
     [
-        ({"own_losses": 99}, "failures", 4),
-        ({}, "returns", 11),
-        ({"limit": 9}, "returns", 5),
-        ({"limit": 49}, "returns", 40),
-        ({"limit": 3}, "failures", 1),
+        (DEFAULT_MAX_DELIVERIES, -1, 3, 10),
+        (DEFAULT_MAX_DELIVERIES, 20, 3, 10),
+        (DEFAULT_MAX_DELIVERIES, 19, 0, 0),
+        (DEFAULT_MAX_DELIVERIES, None, 3, 3),
+        (19, None, 3, 10),
+        (4, None, 1, 2),
     ],
 )
-def test_read_ahead_shrinks_only_near_a_limit(case, count, first):
-    limits = [judge_with(**case, **{count: number}).max_held for number in range(first + 5)]
-    assert limits == [UNLIMITED] * first + [64, 16, 4, 1, 1]
+def test_order_may_use_only_a_part_of_each_limit(max_deliveries, queue_limit, failures, stops):
+    policy = RetryPolicy(5, max_deliveries, 1, 60)
+    assert count_spare_returns(failures, failures, policy, queue_limit) == 0
+    assert count_spare_returns(0, stops, policy, queue_limit) == 0
 
 
 @pytest.mark.parametrize(("count", "reason"), [("stalls", "heartbeats"), ("timeouts", "consumer timeout")])
