@@ -4,7 +4,7 @@
 ask for one message at a time. They wait in line for the worker's one *turn* to do that. Clear sources never wait.
 
     Event                                         Method         Result
-    a start, or a reconnect after a stall         doubt          the source is in doubt
+    a start, or any reconnect since a stall       doubt          the source is in doubt
     a unit of such a source wants a message       ask_to_poll    it polls when it has the turn
     ... and no suspect is known there                            one unit polls without the turn after ``timeout``
     the poll finds no suspect                     on_no_suspect  the source is clear
@@ -15,7 +15,11 @@ ask for one message at a time. They wait in line for the worker's one *turn* to 
     its unit waits, or its call is overdue        offer          after ``timeout``, the turn passes to the next unit
     it is committed, or its consumer has ended    leave          the turn passes, to another source if one waits
 
-So a handler that is simply slow keeps the turn. ``timeout`` is the worker's.
+So a handler that is simply slow keeps the turn. ``timeout`` is the worker's. A suspect that has passed on the turn
+still occupies its unit, so with a concurrency of 1 only other listeners gain.
+
+A suspect is kept apart from other suspects, not from all messages: running calls and clear sources go on. If its
+crashes hit one of those messages twice, that becomes a suspect too.
 """
 
 from __future__ import annotations
@@ -45,13 +49,13 @@ class _Suspect:
 
 
 class Isolation:
-    """Applies the table. An ``ask_`` method returns None to go ahead, or the time to ask again unless woken."""
+    """Applies the table. Any thread may call it. A unit is woken when it gets the turn."""
 
     def __init__(self, timeout: float) -> None:
         self._timeout = timeout
         self._lock = threading.RLock()
         self._doubted: dict[Hashable, float] = {}
-        """The sources in doubt, and since when each has no known suspect and no poll. Infinite while it has."""
+        """The sources in doubt, and the time from which each one's ``timeout`` for a poll without the turn counts."""
         self._line: dict[Member, float] = {}
         """The units that want the turn, and since when. The first one has it."""
         self._suspects: dict[Member, _Suspect] = {}
@@ -61,13 +65,13 @@ class Isolation:
         return next(iter(self._line), None)
 
     def doubt(self, source: Hashable) -> None:
-        self._doubted.setdefault(source, -math.inf)
+        self._doubted.setdefault(source, -math.inf)  # only each unit's own wait counts
 
     def is_clear(self, unit: Member) -> bool:
         return unit.subscriber not in self._doubted
 
     def ask_to_poll(self, unit: Member, now: float) -> float | None:
-        """The unit must not poll if its source has become clear meanwhile."""
+        """Return when to ask again, or None if the unit may poll or its source has become clear."""
         with self._lock:
             if self.is_clear(unit):
                 return None
@@ -75,7 +79,7 @@ class Isolation:
             deadline = max(waiting_since, self._doubted[unit.subscriber]) + self._timeout
             if unit is not self._holder and now < deadline:
                 return deadline
-            self._doubted[unit.subscriber] = math.inf
+            self._doubted[unit.subscriber] = math.inf  # its other units wait for the result
             return None
 
     def on_no_suspect(self, unit: Member) -> None:
@@ -89,7 +93,7 @@ class Isolation:
     def on_suspect(self, unit: Member, name: str, now: float, must_keep: bool = False) -> bool:
         """Return whether the unit keeps the suspect."""
         with self._lock:
-            self._doubted[unit.subscriber] = math.inf
+            self._doubted[unit.subscriber] = math.inf  # more suspects are likely, so nobody polls without the turn
             self._line.setdefault(unit, now)
             if unit is self._holder or must_keep:
                 self._suspects[unit] = _Suspect(name)
@@ -97,10 +101,10 @@ class Isolation:
                 self._leave_line(unit)
             return unit in self._suspects
 
-    def ask_to_call(self, unit: Member, now: float) -> float | None:
+    def ask_to_call(self, unit: Member, now: float) -> bool:
         with self._lock:
             self._line.setdefault(unit, now)
-            return None if self._begin_turn(unit, now) else math.inf
+            return self._begin_turn(unit, now)
 
     def offer(self, unit: Member, now: float) -> float:
         """Pass on the turn of a suspect that makes no progress, if it is time. Return when to offer it again."""
@@ -120,7 +124,7 @@ class Isolation:
             had_suspect = self._suspects.pop(unit, None) is not None
             if (had_suspect or unit in self._line) and not self.is_clear(unit):
                 self._doubted[unit.subscriber] = now
-            if had_suspect and unit is self._holder:
+            if had_suspect and unit is self._holder:  # its source's other units go to the back of the line
                 for each in self._list_waiting(unit.subscriber)[1:]:
                     self._line[each] = self._line.pop(each)
             self._leave_line(unit)

@@ -120,10 +120,12 @@ class Reporter:
             _log.warning("will retry: %s", problem)
         self.problem = problem
 
-    def on_suspect_call(self, job: Job) -> None:
+    def on_suspect(self) -> None:
         if self._source not in self._troubles.isolated:
             self._troubles.isolated.add(self._source)
             _log.warning("isolation begins on %s: its suspects are handled one at a time", self._source)
+
+    def on_suspect_call(self, job: Job) -> None:
         if job.context is None:  # once for each delivery
             text = "%s is a suspect after %d crashes; calling %s for it alone"
             job.log(logging.WARNING, text, job, job.history.crashes, job.listener.name)

@@ -125,8 +125,8 @@ class Unit:
         self._jobs: list[Job] = []  # in hand, oldest first
         self._wakeup = Event()
         self._sleeping: _Sleep | None = None
-        # While a handler runs, this offers the session to watch(). Whoever pops the offer may use the session.
-        self._offer: list[Event] = []
+        # While a handler runs, this lends the session to watch(). Whoever pops the loan may use the session.
+        self._loan: list[Event] = []
         self._early_commit_done = Event()
         self._early_commit_error: BaseException | None = None
 
@@ -207,6 +207,7 @@ class Unit:
             self._jobs.remove(suspect)
             self._receiver.return_unread(suspect.delivery, is_kept=False)
             return
+        self.reporter.on_suspect()
         self._receiver.return_unread(suspect.delivery, is_kept=True)
         self._admit(suspect)
         self._resolve(suspect)
@@ -245,46 +246,42 @@ class Unit:
         return is_sent
 
     def _get_permit(self, job: Job) -> bool:
-        """Wait until the listener allows a call. Return False if the job needs other work first."""
+        """Wait for a permit, and a suspect for the turn too. Return False if the job needs other work first."""
         permits = self._state.permits
         group = job.group if self._dispatcher.flow.concurrency > 1 else None  # otherwise no two calls overlap anyway
-        while not permits.begin_call(self, group, now := self._now(), job.progress.paused_at is not None):
-            if self._jobs[0] is job:  # otherwise the messages before it are committed first
-                until = now + job.expires_in
-                if (outage := permits.outage) is not None:
-                    self.reporter.on_waiting_for_outage(job, outage.reason)
-                    until = min(until, outage.until) if outage.until > now else until
-                self._sleep(min(until, self._isolation.offer(self, now)))
-                self._committer.check(job)
-            if self._jobs[0] is not job or job.check_expiry():
-                permits.end_call(self, self._now())
-                return False
-        # The call for which it has waited may have been its own last attempt, from before a reconnect.
-        is_decided = self._state.loss_count > 0 and job.check_earlier_decision()
-        if is_decided or (job.history.is_suspect and not self._get_turn(job)):
-            permits.end_call(self, self._now())
-            return False
-        return True
-
-    def _get_turn(self, suspect: Job) -> bool:
-        """Wait for the turn, which may have passed on since the last call. Return False if the suspect expires."""
-        while (until := self._isolation.ask_to_call(self, self._now())) is not None:
+        while True:
+            now = self._now()
+            if job.history.is_suspect and not self._isolation.ask_to_call(self, now):
+                permits.end_call(self, now)  # the unit that has the turn may need this place in line
+            elif permits.begin_call(self, group, now, job.progress.paused_at is not None):
+                # The call for which it has waited may have been its own last attempt, from before a reconnect.
+                if self._state.loss_count > 0 and job.check_earlier_decision():
+                    break
+                return True
+            if self._jobs[0] is not job:  # the messages before it are committed first
+                break
+            until = min(now + job.expires_in, self._isolation.offer(self, now))
+            if (outage := permits.outage) is not None:
+                self.reporter.on_waiting_for_outage(job, outage.reason)
+                until = min(until, outage.until) if outage.until > now else until
             self._sleep(until)
-            self._committer.check(suspect)
-            if suspect.check_expiry():
-                return False
-        self.reporter.on_suspect_call(suspect)
-        return True
+            self._committer.check(job)
+            if job.check_expiry():
+                break
+        permits.end_call(self, self._now())
+        return False
 
     def _call_handler(self, job: Job) -> bool:
         """Put the handler's sends into the job. Return False if they must wait, because an early commit has failed."""
         batch = self._batch
         # A slow call would delay the finished messages before it, or unread ones that another unit could take.
-        is_offering = batch.is_automatic and (
+        is_lending = batch.is_automatic and (
             self._jobs[0] is not job or (batch.yields_to_others and self._receiver.reads_ahead)
         )
-        if is_offering:
-            self._offer.append(self._early_commit_done)
+        if is_lending:
+            self._loan.append(self._early_commit_done)
+        if job.history.is_suspect:
+            self.reporter.on_suspect_call(job)
         context, variables = job.begin_attempt()
         now = monotonic()
         call = self.reporter.call = Call(job, context, now, now)
@@ -302,7 +299,7 @@ class Unit:
             now = monotonic()
             self.reporter.on_call_end(call, now)
             self._check_heartbeats(call, now)
-            if is_offering and not self._take_offer():
+            if is_lending and not self._take_loan():
                 self._early_commit_done.wait()
                 self._early_commit_done = Event()
                 may_send = self._jobs[0] is job
@@ -318,9 +315,9 @@ class Unit:
             call.job.record_stall()
             self.reporter.on_stall(call.job, silence)
 
-    def _take_offer(self) -> Event | None:
+    def _take_loan(self) -> Event | None:
         try:
-            return self._offer.pop()
+            return self._loan.pop()
         except IndexError:
             return None
 
@@ -553,7 +550,7 @@ class Unit:
         self._check_heartbeats(call, now)
         if self.reporter.check_call(call, now, self._runner.traceback):
             self._isolation.offer(self, self._now())
-        return self._take_offer() if now - call.started > SLOW_HANDLER_SECONDS else None
+        return self._take_loan() if now - call.started > SLOW_HANDLER_SECONDS else None
 
     def commit_early(self, finished: Event) -> None:
         """Beside a slow handler, commit the finished messages and pass on the unread ones. Then return the session."""

@@ -644,7 +644,43 @@ def test_suspect_that_expires_while_it_awaits_the_turn_is_not_called_again(site,
     assert calls == ["expiring", "slow"]
 
 
+def test_suspect_that_awaits_the_turn_leaves_its_permit_to_the_one_that_has_it(site, app):
+    """A subscription and its retry queue have a unit each, but share a concurrency of one."""
+    worker = app.Worker(site.url)
+    clock = WorkerTime(worker)
+    with jmsish.connect(site.url) as connection, jmsish.JMSTemplate(site.url) as jms:
+        session = connection.create_session(transacted=True)
+        consumer = session.create_shared_durable_consumer("orders", "mail", prefetch=0)
+        jms.send("topic://orders", "new")
+        jms.send("mail.retry", "retried")
+        for _ in range(2):
+            assert consumer.receive(TIMEOUT)
+            session.rollback()
+    site.fail_deliveries(2, queue="mail.retry")
+
+    @worker.listener("topic://orders", retry="requeue", **SUBSCRIPTION | {"backoff": 4})
+    def handle(message):
+        if clock.now() < 40:
+            raise jmsish.DependencyDown
+
+    with worker:
+        clock.advance(50)
+        assert worker.health.processed == 2
+
+
 # The log
+
+
+def test_log_does_not_begin_an_isolation_again_that_has_ended_beside_a_paused_suspect(site, app, caplog):
+    caplog.set_level(logging.INFO, "jmsish.app")
+    worker = app.Worker(site.url)
+    clock = WorkerTime(worker)
+    site.listen(worker, concurrency=2, backoff=5, max_backoff=5)(pause)
+    site.send("1")
+    site.fail_deliveries(2)
+    with worker:
+        clock.advance(50)
+    assert re.findall(r"isolation (begins|ends)", caplog.text) == ["begins", "ends"]
 
 
 def test_log_follows_a_suspect_through_its_isolation_and_pause(site, app, caplog):

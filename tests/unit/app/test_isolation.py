@@ -32,7 +32,7 @@ def isolation():
 def run_suspect(isolation, unit, now):
     assert isolation.ask_to_poll(unit, now) is None
     assert isolation.on_suspect(unit, "message 7", now)
-    assert isolation.ask_to_call(unit, now) is None
+    assert isolation.ask_to_call(unit, now)
 
 
 def line_up(isolation, sources):
@@ -67,9 +67,9 @@ def test_suspect_without_the_turn_is_given_back_only_once(isolation):
 def test_suspect_that_must_be_kept_waits_for_the_turn(isolation):
     unit = Unit("b")
     assert isolation.on_suspect(unit, "message 8", 1, must_keep=True)
-    assert isolation.ask_to_call(unit, 3600) == inf
+    assert not isolation.ask_to_call(unit, 3600)
     isolation.leave(HOLDER, 3600)
-    assert isolation.ask_to_call(unit, 3600) is None
+    assert isolation.ask_to_call(unit, 3600)
 
 
 def test_waiting_suspect_passes_the_turn_after_the_timeout_and_needs_it_again(isolation):
@@ -77,7 +77,7 @@ def test_waiting_suspect_passes_the_turn_after_the_timeout_and_needs_it_again(is
     assert (isolation.offer(HOLDER, 29), unit.wakeups) == (30, 0)
     assert (isolation.offer(HOLDER, 30), unit.wakeups) == (inf, 1)
     run_suspect(isolation, unit, 30)
-    assert isolation.ask_to_call(HOLDER, 3600) == inf
+    assert not isolation.ask_to_call(HOLDER, 3600)
     assert isolation.offer(unit, 31) == 60
 
 
