@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
@@ -114,6 +114,18 @@ class ListenerSettings:
         """Return these settings with further middleware on the outside."""
         return replace(self, middleware=(*middleware, *self.middleware))
 
+    def list_conflict_keys(self) -> list[Hashable]:
+        """Return what another listener must have in common with this one in order to conflict with it."""
+        return [self.source, (self.source, self.type), *self.list_subscription_names()]
+
+    def list_subscription_names(self) -> list[Hashable]:
+        # JMS keeps the names of durable and non-durable subscriptions apart, but their retry queue would be the same.
+        uses = [self.source.durable, "retry"] if self.policy.requeues else [self.source.durable]
+        return [(self.source.subscription, use) for use in uses if self.source.subscription]
+
+
+Registration = tuple[ListenerSettings, Handler]
+
 
 class Listener:
     """A listener of a running worker."""
@@ -157,9 +169,7 @@ class Dispatcher:
         return self.listeners.get(message.jms_type) or self.default_listener
 
 
-def create_dispatchers(
-    registrations: Iterable[tuple[ListenerSettings, Handler]], worker: ListenerFacts
-) -> list[Dispatcher]:
+def create_dispatchers(registrations: Iterable[Registration], worker: ListenerFacts) -> list[Dispatcher]:
     """Give the listeners of a source one dispatcher if any has a type, and otherwise a dispatcher each.
 
     Raises:
@@ -195,12 +205,11 @@ def create_dispatchers(
 
 def _check_subscription_names(listeners: list[Listener]) -> None:
     """Refuse one name for two subscriptions. Each listener would replace the other's, and discard its messages."""
-    users: dict[tuple[str | None, object], Listener] = {}
+    users: dict[Hashable, Listener] = {}
     for listener in listeners:
         source = listener.settings.source
-        # JMS keeps the names of durable and non-durable subscriptions apart, but their retry queue would be the same.
-        for use in (source.durable, *["retry"] * listener.policy.requeues) if source.subscription else ():
-            other = users.setdefault((source.subscription, use), listener)
+        for name in listener.settings.list_subscription_names():
+            other = users.setdefault(name, listener)
             if other.settings.source != source:
                 raise ValueError(
                     f"{other.name} and {listener.name} use the name {source.subscription!r} for different "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Hashable, Iterable, Iterator
 from typing import Any, TypeVar
 
 from typing_extensions import Self, Unpack
@@ -15,14 +15,19 @@ from jmsish.aio.concurrency import check_code, shield, sleep
 from jmsish.aio.worker.supervisor import UnitSupervisor
 from jmsish.aio.worker.unit import Observer
 from jmsish.app.clock import Clock
-from jmsish.app.conflicts import ConflictIndex, Registration
 from jmsish.app.context import ListenerFacts
 from jmsish.app.default_url import create_settings, describe_url, require_url
-from jmsish.app.handlers import Handler
 from jmsish.app.health import UnitState, WorkerHealth, summarize
 from jmsish.app.listeners import Listeners
 from jmsish.app.middleware import is_async
-from jmsish.app.routing import Dispatcher, Listener, ListenerSettings, Source, create_dispatchers, find_competitors
+from jmsish.app.routing import (
+    Dispatcher,
+    Listener,
+    Registration,
+    Source,
+    create_dispatchers,
+    find_competitors,
+)
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.app.signals import StopSignals
 from jmsish.client.telemetry import resolve_telemetry
@@ -61,7 +66,7 @@ class Worker(Listeners):
         super().__init__()
         self._included: list[Listeners] = []
         self._observers: list[Observer] = []
-        self._conflicts = ConflictIndex()
+        self._first_listeners: dict[Hashable, list[Registration]] = {}
         self._supervisor: UnitSupervisor | None = None
         self._clock = Clock()
         # Set by the worker commands, for --only and --processes.
@@ -125,11 +130,16 @@ class Worker(Listeners):
             raise
 
     def _check_new(self, listeners: list[Registration]) -> None:
-        candidates = self._conflicts.find_related(listeners) + listeners
-        self._combine((settings.inside(self._middleware), handler) for settings, handler in candidates)
-        self._conflicts.add(listeners)
+        """Check new listeners against the first with each of their keys. Checking all would take quadratic time."""
+        keyed = [(key, listener) for listener in listeners for key in listener[0].list_conflict_keys()]
+        related = dict.fromkeys(each for key, _ in keyed for each in self._first_listeners.get(key, ()))
+        self._combine((settings.inside(self._middleware), handler) for settings, handler in [*related, *listeners])
+        for key, listener in keyed:
+            # Keep two: without a type they can share a source, but a third with a type makes them conflict.
+            if len(first := self._first_listeners.setdefault(key, [])) < 2:
+                first.append(listener)
 
-    def _all_listeners(self) -> Iterator[tuple[ListenerSettings, Handler]]:
+    def _all_listeners(self) -> Iterator[Registration]:
         yield from super()._all_listeners()
         for listeners in self._included:
             for settings, handler in listeners._all_listeners():

@@ -56,7 +56,6 @@ class UnitSupervisor:
         self._tasks: list[Task] = []
         self._checks: list[Task] = []
         self._has_checked_sessions = False
-        self._has_durable_source = any(dispatcher.source.durable for dispatcher in dispatchers)
         self._troubles = {dispatcher: Troubles() for dispatcher in dispatchers}
         locks: dict[Source, Semaphore] = {}
         for dispatcher in dispatchers:
@@ -127,7 +126,7 @@ class UnitSupervisor:
 
     def _count_sessions(self, client: Client) -> int:
         """Return how many sessions the units may use. One stays free for replies and other sends."""
-        needs_control_session = client.declares or self._has_durable_source
+        needs_control_session = client.declares or any(each.source.durable for each in self._subscribers)
         return client.session_limit - (2 if needs_control_session else 1)
 
     def has_session(self, unit: Unit, client: Client) -> bool:

@@ -51,7 +51,7 @@ def supervise(load: Loader, count: int, http: str | None, log_level: str | None)
         limit_exit(status)
 
 
-class Clock:
+class RunningTime:
     """Counts only the time in which the supervisor runs. After a suspension, every process would seem to be silent."""
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Supervisor:
         self._replicas = replicas
 
     def run(self, signals: StopSignals, handlers: SupervisorSignals) -> None:
-        replicas, clock = self._replicas, Clock()
+        replicas, clock = self._replicas, RunningTime()
         try:
             while not signals.received and not any(each.failure for each in replicas):
                 for each in replicas:
