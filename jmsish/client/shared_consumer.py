@@ -243,6 +243,7 @@ class SharedConsumer:
     def _hand_out(self, delivery: Delivery) -> Delivery:
         if delivery in self._redeliveries and self._redeliveries[delivery].is_exclusive:
             self._exclusive = delivery
+            self._latest = self._redeliveries[delivery]  # Those that have arrived since are about to be taken back.
         return delivery
 
     def _finish(self, delivery: Delivery) -> None:

@@ -138,3 +138,15 @@ def test_group_goes_on_after_its_suspect_was_given_back():
     rig.return_unread(rig.receive())
     rig.enqueue("a1")
     assert rig.peer.run(rig.shared.poll()).context.body == "a1"
+
+
+def test_nothing_is_read_ahead_beside_a_suspect_that_has_waited_for_its_group():
+    rig = Rig(a2=Redelivery(max_held=9, is_exclusive=True))
+    rig.shared.add_prefetch(5)
+    rig.enqueue("a1", "a2", "a3")
+    first, arrival = rig.receive(), rig.wait()
+    rig.shared.acknowledge([first])
+    assert arrival.result(0).context.body == "a2"
+    rig.return_unread()
+    rig.shared.add_prefetch(-1)  # the other receivers withdraw their parts one by one
+    assert rig.credit == 0
