@@ -13,7 +13,7 @@ import jmsish
 from tests.interop.loss.declaring_shop import DeclaringShop
 from tests.interop.support import TIMEOUT, on_brokers
 from tests.support.app import take, wait_for
-from tests.support.docs.pages import ROOT, code_blocks, run_python
+from tests.support.docs.pages import PYTEST, ROOT, code_blocks, run_python
 from tests.support.monitoring import probes, report
 from tests.support.platforms import PythonProcess
 from tests.support.supervised_shop import run_with_kills
@@ -71,7 +71,7 @@ def find_blocks(page, text):
 
 
 def test_readme_worker(server, vhost, url, tmp_path):
-    (tmp_path / "billing.py").write_text(find_blocks("README.md", "Worker("), "utf-8")
+    (tmp_path / "billing.py").write_text(find_blocks("README.md", "def bill("), "utf-8")
     command = ["-m", "jmsish", "worker", "billing", "--http", "127.0.0.1:0"]
     with running(command, tmp_path, url) as monitoring, jmsish.JMSTemplate(url) as jms:
         jms.send("orders", json={"id": 7})
@@ -90,16 +90,16 @@ def test_guide_that_runs_a_worker(url, tmp_path, page):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("page", "text", "call"),
-    [
-        ("tutorial/testing", "test_order_is_billed", "test_order_is_billed(RabbitMQ(), RabbitMQ.url, jms)"),
-        ("how-to/web-applications", "get_price", "test_get_price(RabbitMQ.url, jms)"),
-    ],
-)
-def test_guide_that_tests_a_worker(url, page, text, call):
-    source = STAND_IN.format(url=url) + find_blocks(f"docs/{page}.md", text)
-    run_python("-c", f"{source}\nwith jmsish.JMSTemplate(RabbitMQ.url) as jms:\n    {call}")
+def test_guide_that_tests_a_worker(url):
+    source = STAND_IN.format(url=url) + find_blocks("docs/how-to/web-applications.md", "get_price")
+    run_python("-c", f"{source}\nwith jmsish.JMSTemplate(RabbitMQ.url) as jms:\n    test_get_price(RabbitMQ.url, jms)")
+
+
+@pytest.mark.slow
+def test_portable_test_of_the_testing_guide(url, tmp_path, monkeypatch):
+    monkeypatch.setenv("TEST_BROKER_URL", url)
+    (tmp_path / "test_page.py").write_text(find_blocks("docs/how-to/testing.md", ""), "utf-8")
+    assert "1 passed" in run_python(*PYTEST, "--rootdir=.", "-k", "any_broker", cwd=tmp_path).stdout
 
 
 @pytest.mark.slow

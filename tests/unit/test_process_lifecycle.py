@@ -130,7 +130,7 @@ class TestSilent:
         times = iter([0, 3600])
         with monkeypatch.context() as patch:
             patch.setattr(supervisor.time, "monotonic", lambda: next(times))
-            clock = supervisor.Clock()
+            clock = supervisor.RunningTime()
             clock.tick()
         assert clock.now == 1
 
