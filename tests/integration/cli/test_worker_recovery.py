@@ -1,4 +1,4 @@
-"""``jmsish worker`` recovers by itself. tests/unit/test_process_lifecycle.py has each deadline; these are real runs.
+"""``jmsish worker`` recovers by itself. tests/unit/cli/workers has each deadline; these are real runs.
 
 Each kind of fault runs once here. tests/interop/test_worker_variants.py runs some of them with other arguments.
 """
