@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from logging.handlers import BufferingHandler
 
 import jmsish
+from tests.scenarios.blame_scenarios import Site
 from tests.support.app import TIMEOUT, hold_gil, wait_for
-from tests.support.blame_scenarios import Site
 from tests.support.worker_time import WorkerTime
 
 

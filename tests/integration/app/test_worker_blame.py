@@ -15,8 +15,8 @@ import jmsish.testing
 from jmsish.app.policy import DEFAULT_MAX_DELIVERIES
 from jmsish.codec.states import RELEASED
 from jmsish.sync.worker.receiver import Receiver
+from tests.scenarios.blame_scenarios import BlameScenarios, Site
 from tests.support.app import TIMEOUT, blocking_api, run_until, take, take_bodies, wait_for
-from tests.support.blame_scenarios import BlameScenarios, Site
 from tests.support.relay import UP
 from tests.support.worker_time import WorkerTime
 

@@ -10,8 +10,8 @@ import jmsish
 from jmsish.codec import conditions
 from jmsish.codec.states import ACCEPTED, AmqpError, Rejected
 from jmsish.contrib.relay import group_sender, sender
+from tests.scenarios.outbox.relay_scenarios import NUMBERS, intercept
 from tests.support.app import TIMEOUT, take, take_bodies, wait_for
-from tests.support.outbox.relay_scenarios import NUMBERS, intercept
 from tests.support.outbox.scripted_broker import ScriptedBroker
 from tests.support.relay import Relay
 

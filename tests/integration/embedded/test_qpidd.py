@@ -3,7 +3,7 @@
 import pytest
 
 import jmsish
-from tests.support.qpidd_scenarios import QpiddScenarios
+from tests.scenarios.qpidd_scenarios import QpiddScenarios
 
 
 class Admin:

@@ -7,8 +7,8 @@ import pytest
 import jmsish
 from jmsish.contrib import decode_row, delayed_rows
 from jmsish.contrib.relay import group_sender, housekeeping, loop, sender
+from tests.scenarios.outbox.relay_scenarios import NUMBERS, intercept
 from tests.support.app import TIMEOUT, take, take_bodies, wait_for
-from tests.support.outbox.relay_scenarios import NUMBERS, intercept
 
 HOUR = 3600
 both_orders = pytest.mark.parametrize("order", ["all", "group"])

@@ -10,8 +10,8 @@ from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from jmsish.contrib.sqlalchemy import Outbox
+from tests.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 from tests.support.app import TIMEOUT, wait_for
-from tests.support.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 
 INSERT = text("INSERT INTO effects VALUES ('a')")
 OUTSIDE = "outside the inbox's transaction"

@@ -7,8 +7,8 @@ import uuid
 
 import pytest
 
-from tests.support.outbox.inbox_scenarios import read_keys
-from tests.support.outbox.transaction_scenarios import KEY, bill, check_dead_letter_and_replay
+from tests.scenarios.outbox.inbox_scenarios import read_keys
+from tests.scenarios.outbox.transaction_scenarios import KEY, bill, check_dead_letter_and_replay
 
 
 class TenantScenarios:

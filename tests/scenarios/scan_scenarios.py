@@ -9,8 +9,8 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
+from tests.scenarios.declare_scenarios import DeclareFixtures
 from tests.support.app import run_until, take, take_bodies, wait_for
-from tests.support.declare_scenarios import DeclareFixtures
 
 
 def send(url, destination, bodies, **options):

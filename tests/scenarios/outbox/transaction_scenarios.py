@@ -11,8 +11,8 @@ import pytest
 
 from jmsish.contrib import claim
 from jmsish.contrib.inbox import inbox_key
+from tests.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 from tests.support.app import TIMEOUT, take, wait_for
-from tests.support.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 
 KEY = inbox_key("queue://orders", None, "ID:1")
 WARNING = "is permanent, and a replay repeats it"

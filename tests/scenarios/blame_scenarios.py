@@ -164,7 +164,7 @@ class BlameScenarios:
     @pytest.mark.parametrize("options", [{"concurrency": 4}, {"prefetch": 20}], ids=["concurrent", "prefetch"])
     def test_followers_of_a_message_that_kills_running_workers_are_not_blamed(self, site, options):
         """The workers are all past their first message, so each reads ahead when the guilty one reaches it."""
-        script = Path(__file__).with_name("crashing_worker.py")
+        script = Path(__file__).parents[1] / "support" / "crashing_worker.py"
         names = (str(each) for each in (site.source, site.target, site.dead))
         command = [sys.executable, script, site.url, *names, json.dumps({"max_deliveries": 4, **options})]
 

@@ -15,15 +15,15 @@ from jmsish.contrib.django import create_worker, outbox, template
 from jmsish.contrib.django.models import InboxRecord, OutboxMessage
 from jmsish.contrib.django.sql import ConnectionSQL
 from jmsish.monitoring import MonitoringServer
+from tests.scenarios.outbox import inbox_scenarios, relay_scenarios, server_scenarios, transaction_scenarios
+from tests.scenarios.outbox.delay_scenarios import DelayScenarios
+from tests.scenarios.outbox.inbox_scenarios import publish, run_until
+from tests.scenarios.outbox.tenant_scenarios import TenantScenarios
 from tests.support.app import take, take_bodies, wait_for
 from tests.support.monitoring import scrape
-from tests.support.outbox import inbox_scenarios, relay_scenarios, server_scenarios, transaction_scenarios
-from tests.support.outbox.delay_scenarios import DelayScenarios
 from tests.support.outbox.django_settings import URL
-from tests.support.outbox.inbox_scenarios import publish, run_until
 from tests.support.outbox.outages import database_outage
 from tests.support.outbox.projects import Project
-from tests.support.outbox.tenant_scenarios import TenantScenarios
 
 pytestmark = pytest.mark.django_db(transaction=True)
 ON_POSTGRESQL = connection.vendor == "postgresql"

@@ -15,8 +15,8 @@ import pytest
 import jmsish
 from jmsish.cli.main import main as run_command
 from jmsish.client.vendors.rabbitmq import queues as rabbitmq_queues
+from tests.scenarios.backlog_scenarios import Subscription, expect_refusal
 from tests.support.app import TIMEOUT, blocking_api, run_until, take, take_bodies, wait_for
-from tests.support.backlog_scenarios import Subscription, expect_refusal
 from tests.support.relay import Relay
 
 

@@ -7,9 +7,9 @@ from contextlib import ExitStack, closing, contextmanager
 import pytest
 
 from jmsish.contrib.relay import loop
+from tests.scenarios.outbox.relay_scenarios import NUMBERS, RelayScenarios, intercept
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.outbox.outages import DatabaseAddress, SilencingProxy
-from tests.support.outbox.relay_scenarios import NUMBERS, RelayScenarios, intercept
 
 SHORT_TIMEOUT = {"timeout": 0.3, "connect_timeout": TIMEOUT, "request_timeout": TIMEOUT, "send_timeout": TIMEOUT}
 
