@@ -308,7 +308,7 @@ class AsyncHarness(_BaseHarness):
 
     async def _run(self, wait: Wait) -> None:
         __tracebackhide__ = True
-        # freezegun stops the loop's timers, and handlers may have filled its executor.
+        # The loop's timers are too coarse for these pauses, and handlers may have filled its executor.
         with ThreadPoolExecutor(1, "jmsish harness") as timer:
             for step in wait:
                 if isinstance(step, BaseException):
@@ -317,6 +317,7 @@ class AsyncHarness(_BaseHarness):
 
     async def __aenter__(self) -> Self:
         self._open()
+        self._system.add_loop(asyncio.get_running_loop())
         return self
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:

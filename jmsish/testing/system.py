@@ -14,7 +14,7 @@ import asyncio
 import math
 from collections.abc import Generator, Iterator, Mapping
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
@@ -37,8 +37,9 @@ from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.sync.concurrency import Event
 from jmsish.sync.pool import SharedConnection
 from jmsish.sync.worker.supervisor import UnitSupervisor
-from jmsish.testing.connections import call_on, is_other_end, read_quiet
+from jmsish.testing.connections import call_on, find_loop, is_other_end, read_quiet
 from jmsish.testing.controls import VirtualClock
+from jmsish.testing.loop_time import keep_real_time
 from jmsish.testing.parts import list_connections
 from jmsish.testing.record import Fault, Record
 from jmsish.testing.recording_tap import RecordingTap
@@ -107,6 +108,7 @@ class System:
         self._connections: WeakValueDictionary[int, Connection] = WeakValueDictionary()
         self._workers: list[_Worker] = []
         self._relays: list[RelayLoop] = []
+        self._loop_clocks = ExitStack()
         self.broker = EmbeddedBroker(**{**broker_arguments, "clock": clock})
         self.broker._instrument(self._instrument)
         self._peer = f"vm://{self.broker.name}"
@@ -126,7 +128,13 @@ class System:
     def __exit__(self, *exc_info: object) -> None:
         del _harness.harnesses[self._peer]
         self.clock.unsubscribe(self)
+        self._loop_clocks.close()
         self.broker.stop()
+
+    def add_loop(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        """Let the timeouts on an event loop end until the system stops, even if the test freezes time."""
+        if loop is not None:
+            self._loop_clocks.enter_context(keep_real_time(loop))
 
     @contextmanager
     def hold_deliveries(self) -> Iterator[None]:
@@ -149,12 +157,14 @@ class System:
         if connection._core.options.clock is None:
             connection._core.clock = self.read_time_of_day
         self._connections[id(connection)] = connection
+        self.add_loop(find_loop(connection))
 
     def add_worker(self, supervisor: UnitSupervisor | AsyncSupervisor) -> None:
         for unit in supervisor.units:
             unit.subscriber.dispatcher.state.monitor = self.record
         loop = asyncio.get_running_loop() if isinstance(supervisor, AsyncSupervisor) else None
         self._workers.append(_Worker(supervisor, loop))
+        self.add_loop(loop)
 
     def add_relay(self, loop: RelayLoop) -> None:
         self._relays.append(loop)

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import AsyncExitStack
 from datetime import timedelta
 
 import pytest
@@ -186,6 +187,59 @@ def test_harness_works_and_timeouts_end_under_freezegun(api, shop):
         with pytest.raises(jmsish.OperationTimeoutError, match="'full' holds 1"):
             harness.wait_until_idle(timeout=0.01)
         harness.broker.queue("full").purge()
+
+
+@pytest.mark.parametrize("is_frozen_first", [True, False])
+@pytest.mark.parametrize("harness_class", [Harness, AsyncHarness])
+def test_asyncio_timeouts_end_under_freezegun(harness_class, is_frozen_first):
+    freeze = pytest.importorskip("freezegun").freeze_time("2020-01-01")
+
+    async def scenario():
+        async with AsyncExitStack() as stack:
+            if is_frozen_first:
+                stack.enter_context(freeze)
+            if harness_class is Harness:
+                harness = stack.enter_context(Harness())
+            else:
+                harness = await stack.enter_async_context(AsyncHarness())
+            connection = await stack.enter_async_context(jmsish.aio.connect(harness.url))
+            template = await stack.enter_async_context(jmsish.aio.JMSTemplate(harness.url))
+            if not is_frozen_first:
+                stack.enter_context(freeze)
+            consumer = await (await connection.create_session()).create_consumer("empty")
+            assert await consumer.receive(timeout=0.01) is None
+            with pytest.raises(jmsish.OperationTimeoutError):
+                await template.request("unanswered", "a", timeout=0.01)
+        assert "time" not in vars(asyncio.get_running_loop())
+
+    asyncio.run(scenario())
+
+
+def test_hung_asyncio_handlers_end_under_freezegun(monkeypatch):
+    freezegun = pytest.importorskip("freezegun")
+    monkeypatch.setattr("jmsish.testing.harness.TIMEOUT", 0.01)
+    worker = jmsish.aio.Worker()
+
+    async def scenario():
+        running = asyncio.Event()
+
+        @worker.listener("limited", time_limit=0.01)
+        @worker.listener("unlimited")
+        async def hang(message):
+            running.set()
+            await asyncio.Event().wait()
+
+        async with AsyncHarness() as harness:
+            await harness.start(worker)
+            await harness.send("limited", "a")
+            with pytest.raises(TimeoutError, match="time_limit"):
+                await harness.wait_until_idle()
+            running.clear()
+            await harness.send("unlimited", "a")
+            await running.wait()
+
+    with freezegun.freeze_time("2020-01-01"), pytest.raises(jmsish.OperationTimeoutError, match="did not stop"):
+        asyncio.run(scenario())
 
 
 @pytest.mark.slow
