@@ -33,7 +33,7 @@ def cut(connection: Any, *, at: Moment | None = None) -> None:
     Raises:
         TypeError: ``connection`` is none of these.
         ValueError: ``at`` is invalid.
-        IllegalStateError: The worker is not running.
+        IllegalStateError: The worker is not running, or ``at`` is given for a connection that is closed.
         UnsupportedFeatureError: ``at`` is given, but the broker is not an embedded broker in this process.
     """
     if at not in (None, *get_args(Moment)):
@@ -41,6 +41,8 @@ def cut(connection: Any, *, at: Moment | None = None) -> None:
     target = resolve_template(connection)
     if isinstance(target, WORKERS) and not target._is_running:
         raise IllegalStateError(f"cannot cut {target!r}, which is not running: start it first")
+    if at is not None and isinstance(target, BaseConnection) and target.is_closed:
+        raise IllegalStateError(f"cannot cut {target!r} at a commit, because it is closed: cut an open connection")
     if at is None and isinstance(target, (*WORKERS, *TEMPLATES)):
         for each in list_connections(target):  # an asyncio worker's plain handler calls this in another thread
             call_on(find_loop(each), each._driver.cut)

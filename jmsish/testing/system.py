@@ -97,7 +97,9 @@ class System:
     deadline = None
 
     def __init__(self, fault: Fault | None, broker_arguments: Mapping[str, Any]) -> None:
-        clock = broker_arguments.get("clock") or VirtualClock()
+        clock = broker_arguments.get("clock")
+        if clock is None:
+            clock = VirtualClock()
         if not isinstance(clock, VirtualClock):
             raise TypeError(f"the clock of a harness must be a jmsish.testing.VirtualClock, not {clock!r}")
         self.clock = clock

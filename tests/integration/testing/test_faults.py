@@ -236,6 +236,11 @@ def test_cut_explains_a_wrong_argument(production):
         cut(jmsish.JMSTemplate(), at="commit")
     with pytest.raises(jmsish.IllegalStateError, match="not running"):
         cut(jmsish.Worker())
+    with Harness() as harness:
+        connection = jmsish.connect(harness.url)
+        connection.close()
+        with pytest.raises(jmsish.IllegalStateError, match="it is closed"):
+            cut(connection, at="before_commit")
     with pytest.raises(jmsish.UnsupportedFeatureError, match="only an embedded broker"):
         cut(jmsish.JMSTemplate(production), at="after_commit")
     with RouterNetwork("A") as network, jmsish.connect(network["A"].url) as connection:

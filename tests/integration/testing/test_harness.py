@@ -300,8 +300,9 @@ def test_failure_has_a_short_timeline_without_bodies(capsys):
 def test_wrong_arguments_are_explained(shop):
     with pytest.raises(ValueError, match="'duplicate', not 'crash'"):
         Harness(fault="crash")
-    with pytest.raises(TypeError, match="VirtualClock"):
-        Harness(clock=time.time)
+    for clock in time.time, 0:
+        with pytest.raises(TypeError, match="VirtualClock"):
+            Harness(clock=clock)
     with pytest.raises(TypeError, match="profil"):
         Harness(profil="artemis")
     with pytest.raises(TypeError, match="async with"), AsyncHarness():
