@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, ExitStack, suppress
+from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from typing import Any, ClassVar
 
 from typing_extensions import Self, Unpack
@@ -20,7 +20,7 @@ from jmsish.app.listeners import Listeners
 from jmsish.destination import Destination, Queue, Topic
 from jmsish.embedded import EmbeddedBroker
 from jmsish.embedded.views import decode_payload
-from jmsish.errors import IllegalStateError
+from jmsish.errors import IllegalStateError, InvalidDestinationError
 from jmsish.message import Message
 from jmsish.testing.parts import TEMPLATES, WORKERS, Redirection, is_relay, resolve_template
 from jmsish.testing.record import Fault
@@ -217,7 +217,8 @@ class Harness(_BaseHarness):
             JMSError: The broker refused the destination or the message.
         """
         self._check_open()
-        self._template.send(destination, body, json=json, **options)
+        with _explain_missing_queue():
+            self._template.send(destination, body, json=json, **options)
 
     def wait_until_idle(self, *, timeout: Duration | None = 10, raise_errors: bool = True) -> None:
         """Wait until nothing can happen before time passes: handlers, commits, observers and outbox rows are done.
@@ -292,7 +293,8 @@ class AsyncHarness(_BaseHarness):
     ) -> None:
         """Send a message and wait until the broker has accepted it; see :meth:`Harness.send`."""
         self._check_open()
-        await self._template.send(destination, body, json=json, **options)
+        with _explain_missing_queue():
+            await self._template.send(destination, body, json=json, **options)
 
     async def wait_until_idle(self, *, timeout: Duration | None = 10, raise_errors: bool = True) -> None:
         """Wait until nothing can happen before time passes; see :meth:`Harness.wait_until_idle`."""
@@ -346,6 +348,17 @@ def _advise(part: object) -> str:
     if hasattr(part, "inbox"):
         return ": pass outbox.relay()"
     return ": include it in a worker" if isinstance(part, Listeners) else ""
+
+
+@contextmanager
+def _explain_missing_queue() -> Iterator[None]:
+    """Add advice for a test, which cannot follow the client's advice to connect with ``declare=True``."""
+    try:
+        yield
+    except InvalidDestinationError as error:
+        if error.condition == "amqp:not-found":
+            _attach_note(error, "To create a queue in a test, call the harness's broker.declare_queue(NAME).")
+        raise
 
 
 def _choose_pause(busy_seconds: float) -> float:

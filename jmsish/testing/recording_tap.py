@@ -91,7 +91,8 @@ class RecordingTap(Tap):
     def _record_send(self, send: _Send) -> None:
         for destination in send.destinations:
             self._record.sent.setdefault(destination, []).append(send.payload)
-        self._timeline.add(f"{self._timeline.name(send.payload)} is sent to {send.destinations[0]}")
+        remark = "" if queues_of(send.target) else ", but no subscriber takes it"
+        self._timeline.add(f"{self._timeline.name(send.payload)} is sent to {send.destinations[0]}{remark}")
 
     def _on_dead_letter(self, queue: str, payload: bytes, reason: str, target: str, letter: bytes | None) -> None:
         action = f"removes {self._timeline.name(payload)} from {Queue(queue)}"

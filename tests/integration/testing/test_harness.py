@@ -297,6 +297,23 @@ def test_failure_has_a_short_timeline_without_bodies(capsys):
     assert "20 more events" in report and "secret" not in report
 
 
+def test_timeline_shows_a_publication_that_reaches_nobody():
+    with Harness() as harness, jmsish.connect(harness.url) as connection:
+        harness.send("topic://news", "missed")
+        connection.create_session().create_consumer("topic://news")
+        harness.send("topic://news", "heard")
+    missed, heard = harness._system.record.render().splitlines()
+    assert missed.endswith("message 1 is sent to topic://news, but no subscriber takes it")
+    assert heard.endswith("message 2 is sent to topic://news")
+
+
+def test_send_to_a_missing_queue_says_how_a_test_declares_it(api, capsys):
+    with api.Harness(profile="rabbitmq") as harness, pytest.raises(jmsish.InvalidDestinationError) as raised:
+        harness.send("orders", "a")
+    advice = raised.value.__notes__[0] if sys.version_info >= (3, 11) else capsys.readouterr().err
+    assert "broker.declare_queue(NAME)" in advice
+
+
 def test_wrong_arguments_are_explained(shop):
     with pytest.raises(ValueError, match="'duplicate', not 'crash'"):
         Harness(fault="crash")
