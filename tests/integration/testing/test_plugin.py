@@ -63,6 +63,7 @@ def test_write(jms_harness, engine, version):
     with engine.connect() as db:
         assert list(db.scalars(text("SELECT id FROM invoices"))) == [7]
 
+@pytest.mark.jms_faults("before_commit", "after_commit")  # a transaction alone does not recognise a duplicate
 def test_send(jms_harness, version):
     worker, template = jmsish.Worker(), jmsish.JMSTemplate()
 
@@ -71,7 +72,17 @@ def test_send(jms_harness, version):
         (context if version == "right" else template).send("invoices", json=order)
 
     place_order(jms_harness, worker, template)
-    assert len(jms_harness.sent("invoices")) == jms_harness.broker.queue("orders").enqueued
+    assert len(jms_harness.sent("invoices")) == 1
+
+def test_send_once(jms_harness, engine, version):
+    worker, template, outbox = jmsish.Worker(), jmsish.JMSTemplate(), Outbox(engine)
+
+    @worker.listener("orders", middleware=[outbox.inbox] if version == "right" else [])
+    def forward(order: dict, context):
+        (context if version == "right" else template).send("invoices", json=order)
+
+    place_order(jms_harness, worker, template, outbox.relay())
+    assert len(jms_harness.sent("invoices")) == 1
 """
 
 
@@ -83,8 +94,9 @@ def test_mark_fails_three_mistakes_and_passes_their_repairs(run, shop):
         *("test_charge[before_commit]", "test_charge[duplicate]"),
         *("test_write[before_commit]", "test_write[duplicate]"),
         "test_send[before_commit]",
+        *("test_send_once[before_commit]", "test_send_once[duplicate]"),
     }
-    result.assert_outcomes(passed=19, failed=5)
+    result.assert_outcomes(passed=23, failed=7)
     result.stdout.fnmatch_lines(
         [
             "*- jmsish timeline -*",
