@@ -39,6 +39,8 @@ def check_not_in_completion(callback: Any, action: str, session: ClientSession |
     ``callback`` is the callback that the caller is running in, if any. If ``session`` is given, only the callbacks of
     that session count.
     """
+    if callback is None:
+        return
     completion = getattr(callback, "__self__", None)
     if isinstance(completion, Completion) and session in (None, completion.session):
         raise IllegalStateError(f"cannot {action} inside a completion callback: do it after the callback returns")

@@ -92,7 +92,8 @@ class SessionGuard:
         self._depth -= 1
         if not self._depth:
             self._owner = None
-            self.end_poll()
+            if self.is_polling or self._waiters:
+                self.end_poll()
 
     def end_poll(self) -> None:
         """Clear ``is_polling`` and wake all waiting tasks."""

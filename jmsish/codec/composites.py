@@ -41,10 +41,11 @@ def txn_composite(code: int, txn_id: bytes, second: bytes = b"") -> bytes:
 
     ``txn_id`` is not yet encoded. ``second`` is the second field, already encoded, or empty if there is none.
     """
-    size = 3 + len(txn_id) + len(second)
+    id_size = len(txn_id)
+    size = 3 + id_size + len(second)
     if size > 0xFF:
         return composite(code, encode_binary(txn_id), second or NULL)
-    return _pack_txn_head(0x53, code, 0xC0, size, 2 if second else 1, 0xA0, len(txn_id)) + txn_id + second
+    return _pack_txn_head(0x53, code, 0xC0, size, 2 if second else 1, 0xA0, id_size) + txn_id + second
 
 
 def encode_fields(fields: Mapping[Any, Any]) -> bytes:

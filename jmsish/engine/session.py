@@ -848,7 +848,8 @@ class EngineSession(Endpoint):
         elif has_five_fields and (match := _match_disposition(data, start, end)):
             role_code, first_id, last_id, flag = match.groups()
             is_receiver, settled = role_code == TRUE, flag == TRUE
-            first, last = int.from_bytes(first_id[1:], "big"), last_id and int.from_bytes(last_id[1:], "big")
+            first = int.from_bytes(first_id[1:], "big")
+            last = None if last_id in (None, first_id) else int.from_bytes(last_id[1:], "big")
             state, stop = decode_state(data, match.end())
         else:
             fields, stop = read_fields(data, pos, end)
