@@ -12,6 +12,7 @@ from jmsish._clock import RealTimeDeadline
 from jmsish.client import handshake, links
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.delegation import Delegation
 from jmsish.client.discards import DiscardLog
 from jmsish.client.early_delivery import seconds_early
 from jmsish.client.errors import (
@@ -152,6 +153,8 @@ class ClientConnection:
         """The library's own callbacks for an interruption or a failure. They run even if a call raises the error."""
         self.waiting_calls = WaitingCalls(self._notify)
         self.track = self.waiting_calls.track
+        self._delegation = Delegation()
+        self.delegate = self._delegation.delegate
         self.telemetry: Telemetry | None = None
         self.trace = DeliveryTrace.if_enabled(self.calls)
         self.discards = DiscardLog()
@@ -216,8 +219,17 @@ class ClientConnection:
     # Input, output and time
 
     def receive(self, data: bytes) -> None:
-        self.engine.receive(data)
-        self.process()
+        delegation = self._delegation
+        try:
+            delegation.is_reading = True
+            self.engine.receive(data)
+            self.process()
+            if delegation.ready:
+                delegation.take_steps()
+        finally:
+            delegation.is_reading = False
+            if delegation.ready:
+                delegation.wake_callers()
 
     def receive_eof(self) -> None:
         self.engine.receive_eof()

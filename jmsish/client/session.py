@@ -473,11 +473,18 @@ class ClientSession:
             consumer.reconnect_waiter.wake()
 
     @property
+    def has_unconfirmed_sends(self) -> bool:
+        """Whether a commit must first wait for the outcome of a send."""
+        return self.controller is not None and bool(self.controller.unconfirmed)
+
+    @property
     def has_pending_completions(self) -> bool:
         """Whether an asynchronous send in the transaction has no outcome yet."""
-        if self.controller is None or not self.controller.unconfirmed:
-            return False
-        return any(producer.completions for producer in self.producers)
+        if self.controller is not None and self.controller.unconfirmed:
+            for producer in self.producers:  # Faster than any(), and this runs for every commit.
+                if producer.completions:
+                    return True
+        return False
 
     def wait_for_completions(self) -> Procedure[None]:
         """Wait for the outcomes of asynchronous sends, which must precede a commit or rollback (JMS 3.1, 7.3.4)."""
@@ -504,7 +511,8 @@ class ClientSession:
                 yield from self._drain(consumers, self.connection.request_deadline())
                 if not controller.has_work:
                     yield from self._confirm_drains(consumers, self.connection.request_deadline())
-            yield from controller.wait_for_sends()
+            if controller.unconfirmed:
+                yield from controller.wait_for_sends()
             self.check()
         except BaseException:
             self._finish_requeue(consumers)

@@ -133,6 +133,10 @@ class ClientCore(Protocol):
         """Marks an operation as the application's call. What it raises need not go to the exception listener."""
 
     @property
+    def delegate(self) -> Callable[[Steps[T]], Steps[T]]:
+        """Lets ``receive`` take the step after an operation's first wait, which spares its caller a wake-up."""
+
+    @property
     def offline(self) -> bool:
         """Whether the connection was lost and the driver must run ``reconnect``."""
 

@@ -27,7 +27,7 @@ from jmsish.modes import DeliveryMode
 from jmsish.sync.concurrency import Event
 from jmsish.sync.pool import CachingSession
 from jmsish.sync.worker.client import Client, check_delay, start_send, wait_for_outcome
-from jmsish.sync.worker.receiver import Abandoned, Receiver
+from jmsish.sync.worker.receiver import Abandoned, Receiver, Unconfirmed
 from jmsish.sync.worker.sender import SharedSender
 
 _STOP_POLL_SECONDS = 0.6  # the asyncio driver needs no timer for a wait this long that ends early
@@ -70,6 +70,7 @@ class Committer(ABC):
         self._sent: list[Job] = []  # those whose sends have all been started since the last commit
         self._pending: list[tuple[Job, OutgoingMessage, Future[Any]]] = []
         self._is_abandoned = False
+        self._poll_seconds = min(self.timeout, _STOP_POLL_SECONDS)
 
     def check_requeue(self, queue: Destination, delays: Sequence[float]) -> None:
         """Raise ``UnsupportedFeatureError`` unless the broker takes delayed copies for the queue."""
@@ -163,14 +164,15 @@ class Committer(ABC):
             _log_lost_reply(job, send, error)
         return True
 
-    def _confirm(self, is_batch: bool = False) -> Exception | None:
-        """Wait for the pending sends, and return the first error."""
+    def _confirm(self, is_batch: bool = False, since: float | None = None) -> Exception | None:
+        """Wait for the pending sends, and return the first error. ``since`` is the start of a wait that has begun."""
         pending, self._pending = self._pending, []
         first: Exception | None = None
         has_given_up = False
         for job, send, outcome in pending:
             if not outcome.done() and not has_given_up:
-                has_given_up = not self._wait_for(job, send, outcome, is_batch)
+                has_given_up = not self._wait_for(job, send, outcome, is_batch, since or monotonic())
+                since = None
             error = self._finish(job, send, self._read_outcome(send, outcome))
             if error is not None and not self._drop_unwanted(job, send, error):
                 first = first or error
@@ -186,15 +188,16 @@ class Committer(ABC):
         except JMSError as error:
             return error
 
-    def _wait_for(self, job: Job, send: OutgoingMessage, outcome: Future[Any], is_batch: bool) -> bool:
+    def _wait_for(self, job: Job, send: OutgoingMessage, outcome: Future[Any], is_batch: bool, since: float) -> bool:
         """Wait for as long as the connection lives, because a second copy would arrive too. Return False to give up."""
         patience = min(self.timeout, _BATCH_PATIENCE_SECONDS) if is_batch else self.timeout
-        blocked_at = monotonic() + patience
+        blocked_at = since + patience
         while True:
-            self._wait_briefly(outcome, min(patience, _STOP_POLL_SECONDS))
+            self._wait_briefly(outcome, since + self._poll_seconds - monotonic())
+            since = monotonic()
             if outcome.done():
                 return True
-            if monotonic() >= blocked_at:
+            if since >= blocked_at:
                 if is_batch:  # ActiveMQ Classic counts uncommitted sends, so a batch can fill the target by itself
                     self.state.halve_batch(len(self._sent), monotonic())
                     return False
@@ -259,25 +262,35 @@ class TransactedCommitter(Committer):
 
     def commit(self, requests_next: bool) -> Exception | None:
         is_alone = self._has_single_job()
-        error = self._confirm(is_batch=bool(self._sent) and not is_alone) if self._pending else None
-        jobs, self._sent = self._sent, []
-        if self._must_roll_back:
+        is_batch = bool(self._sent) and not is_alone
+        since = monotonic()
+        try:
+            return self._end_transaction(requests_next, is_alone, None)  # usually, every send is soon accepted
+        except Unconfirmed:
+            pass
+        return self._end_transaction(requests_next, is_alone, self._confirm(is_batch, since))
+
+    def _end_transaction(self, requests_next: bool, is_alone: bool, error: Exception | None) -> Exception | None:
+        """Commit or roll back. Raise ``Unconfirmed``, and do neither, if the pending sends need a closer look."""
+        if self._sent and not self._must_roll_back:
+            is_alone &= not self._transaction.presettles  # otherwise a careful try must first find the refused send
+            error = self._commit_jobs(self._sent, requests_next)
+        elif self._pending:
+            raise Unconfirmed
+        elif self._must_roll_back:
             self._must_roll_back = False
             if not self._is_abandoned:
                 self.receiver.session.rollback()
-        elif jobs:
-            if requests_next:
-                self.receiver.request_one()
-            is_alone &= not self._transaction.presettles  # otherwise a careful try must first find the refused send
-            error = self._commit_jobs(jobs)
+        self._sent, self._pending = [], []
         if self._was_presettling:
             self._transaction.presettles = True
             self._was_presettling = False
         return error if is_alone else None
 
-    def _commit_jobs(self, jobs: list[Job]) -> JMSError | None:
+    def _commit_jobs(self, jobs: list[Job], requests_next: bool) -> JMSError | None:
+        deliveries, sends = [job.delivery for job in jobs], [outcome for _, _, outcome in self._pending]
         try:
-            is_committed = self.receiver.commit([job.delivery for job in jobs])
+            is_committed = self.receiver.commit(deliveries, requests_next, sends, self._poll_seconds)
         except TransactionRolledBackError as error:
             if self._held.holds(jobs[0].delivery):
                 return error
@@ -332,7 +345,7 @@ class AcknowledgingCommitter(Committer):
             try:
                 outcome = start_send(spare.producer(send.destination), send)
                 assert outcome is not None
-                self._wait_for(job, send, outcome, is_batch=False)
+                self._wait_for(job, send, outcome, is_batch=False, since=monotonic())
                 return self._read_outcome(send, outcome)
             finally:
                 self.sender.spare_sessions.release(spare)

@@ -10,15 +10,17 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from time import time_ns
+from typing import Any
 
 from jmsish.app.job import Job
 from jmsish.app.returns import ReturnedMessages
 from jmsish.app.routing import Dispatcher
+from jmsish.client.errors import error_for_outcome
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import TransactionRolledBackError
+from jmsish.errors import JMSError, TransactionRolledBackError
 from jmsish.message import Message
 from jmsish.sync.consumer import MessageConsumer
 from jmsish.sync.session import Session
@@ -27,6 +29,10 @@ from jmsish.sync.worker.client import close_session
 
 class Abandoned(Exception):
     """The messages in hand go back to the broker, because the worker is stopping or the consumer has failed."""
+
+
+class Unconfirmed(Exception):
+    """A send of the transaction has failed, or has no outcome yet."""
 
 
 class Receiver:
@@ -99,11 +105,6 @@ class Receiver:
             self.prefetch = prefetch
             self._driver.call(self._core.set_prefetch, prefetch)
 
-    def request_one(self) -> None:
-        """Ask for one message without waiting for it."""
-        self.set_prefetch(1)
-        self.set_prefetch(0)  # lowering the prefetch leaves the credit that has been granted
-
     def fetch_returned(self, delivery: Delivery) -> None:
         """Make a message unread again, and fetch the other returned ones. One of those may belong before it."""
         self._take_back([delivery], self.returned.fetch())
@@ -150,19 +151,53 @@ class Receiver:
         """Return the future for which ``receive`` waits, or None if it has something to do."""
         return self._driver.call(lambda: self._core.waiter)
 
-    def commit(self, deliveries: Sequence[Delivery]) -> bool:
-        """Accept messages in the transaction, and commit it. Return False, and do neither, if that cannot succeed."""
-        if not self._driver.call(self.held.accept, deliveries):
-            return False
+    def commit(
+        self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], patience: float
+    ) -> bool:
+        """Accept messages in the transaction, and commit it. Return False, and do neither, if that cannot succeed.
+
+        Args:
+            deliveries: The messages.
+            requests_next: Whether to ask for one more message in the same write.
+            sends: The outcomes of the sends that the caller has not checked yet.
+            patience: Seconds to wait for those.
+
+        Raises:
+            Unconfirmed: The caller must check those outcomes itself. Nothing has been done.
+        """
         try:
-            if self._is_traced:
-                self.session.commit()  # this adds the span; its checks and its wait for sends are not needed here
-            else:
-                self._driver.run(self._core.session.commit())
+            if not self._is_traced:
+                steps = self._commit(deliveries, requests_next, sends, self._driver.time() + patience)
+                return self._driver.run(steps, delegates=bool(sends) and not sends[-1].done())
+            if sends:
+                raise Unconfirmed
+            if is_accepted := self._driver.call(self._accept, deliveries, requests_next):
+                self.session.commit()  # this adds the span
+            return is_accepted
         except TransactionRolledBackError:
             self._driver.call(self.held.restore, deliveries)
             raise
-        return True
+
+    def _commit(
+        self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], deadline: float
+    ) -> Procedure[bool]:
+        for send in reversed(sends):  # the last outcome usually arrives last, so there is one wait
+            try:
+                outcome = send.result() if send.done() else (yield send, deadline)
+            except JMSError:
+                raise Unconfirmed from None
+            if error_for_outcome(outcome) is not None:
+                raise Unconfirmed
+        if is_accepted := self._accept(deliveries, requests_next):
+            yield from self._core.session.commit()
+        return is_accepted
+
+    def _accept(self, deliveries: Sequence[Delivery], requests_next: bool) -> bool:
+        if requests_next:
+            self._core.set_prefetch(1)
+            self._core.set_prefetch(0)  # lowering the prefetch leaves the credit that has been granted
+            self.prefetch = 0
+        return self.held.accept(deliveries)
 
     def replace_transaction(self) -> None:
         self.session.rollback()

@@ -1,0 +1,36 @@
+"""Threads that share a connection send each other's discharges."""
+
+import threading
+
+import jmsish
+from jmsish.client.transaction import TransactionController
+from tests.support.app import wait_for
+from tests.support.drivers.calls import in_thread
+from tests.support.protocol.peer import message
+
+
+def test_reader_sends_and_writes_the_discharge_of_a_sleeping_thread(url, monkeypatch):
+    senders = []
+    send_discharge = TransactionController._send_discharge
+
+    def record(self, commit):
+        senders.append(threading.current_thread().name)
+        return send_discharge(self, commit)
+
+    monkeypatch.setattr(TransactionController, "_send_discharge", record)
+    with jmsish.connect(url, force_sync_send=True) as connection:  # the option makes a commit wait for outcomes
+        session = connection.create_session(transacted=True)
+        producer = session.create_producer("q")
+        in_thread(connection.create_session().create_consumer("empty").receive, name="reader")
+
+        def send_and_commit():  # in one step, so that the outcome cannot come first
+            yield from producer._core.send(message(len(senders)), None)
+            yield from session._core.commit()
+
+        def has_reader_committed():  # between two of its reads, this thread can take over
+            connection._driver.run(send_and_commit(), delegates=True)
+            return senders[-1] == "reader"
+
+        wait_for(has_reader_committed)
+        bodies = [each.body for each in session.create_browser("q")]
+        assert bodies == [f"m{number}" for number in range(len(senders))]
