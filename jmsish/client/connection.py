@@ -104,6 +104,8 @@ class ClientConnection:
         """Monotonic time in seconds, which the driver sets before each step."""
         self.clock_offset = 0.0
         """The seconds by which a test's virtual clock has moved `now` ahead of real time. Heartbeats ignore them."""
+        self.count_injected_failures: Callable[[Delivery], int] | None = None
+        """Set by a test harness: by how much its faults have raised a message's delivery count."""
         self.call_deadline: float | None = None
         """When the application call whose step is running must end, in real time. It limits all that call's waits."""
 

@@ -126,6 +126,8 @@ class DeliveryTracker:
                 self._discard(consumer, delivery, MODIFIED_FAILED_UNDELIVERABLE)
                 return False
             limit = connection.options.max_redeliveries
+            if limit is not None and connection.count_injected_failures is not None:
+                limit += connection.count_injected_failures(delivery)
             if limit is not None and header.delivery_count > limit and not consumer.browsing:
                 detail = f"{consumer.destination}, as {connection.options.redelivery_outcome}"
                 connection.discards.record(Discard.OVER_MAX_REDELIVERIES, detail, connection.now)

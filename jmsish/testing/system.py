@@ -158,6 +158,7 @@ class System:
     def add_connection(self, connection: Connection) -> None:
         if connection._core.options.clock is None:
             connection._core.clock = self.read_time_of_day
+        connection._core.count_injected_failures = self.record.count_injected_failures
         self._connections[id(connection)] = connection
         self.add_loop(find_loop(connection))
 

@@ -78,6 +78,27 @@ def test_faults_alone_never_dead_letter_even_at_the_lowest_limits(api, tmp_path,
         assert min(Counter(calls).values()) >= (2 if fault == "before_commit" else 1)
 
 
+@pytest.mark.parametrize("profile", [None, "artemis", "rabbitmq"])
+@pytest.mark.parametrize("fault", CUTS)
+def test_faults_do_not_count_toward_max_redeliveries(api, fault, profile):
+    with api.Harness(fault=fault, profile=profile, config=QUEUES) as harness:
+        for body in "ab":
+            harness.send("orders", body)
+        harness.start(forward(api.Worker(max_redeliveries=0, redelivery_outcome="rejected"), []))
+        harness.wait_until_idle()
+        assert set(bodies(harness, "invoices")) == {"a", "b"}
+
+
+def test_real_redelivery_counts_toward_max_redeliveries():
+    with Harness(fault="before_commit") as harness, jmsish.connect(harness.url, max_redeliveries=0) as connection:
+        harness.send("orders", "a")
+        session = connection.create_session(transacted=True)
+        consumer = session.create_consumer("orders")
+        consumer.receive()
+        session.rollback()
+        assert consumer.receive_no_wait() is None
+
+
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize(
     "profile, order, has_store, options",
