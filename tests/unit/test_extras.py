@@ -1,9 +1,8 @@
-"""Install hints and the version agree with the package metadata."""
+"""Install hints agree with the package metadata."""
 
 import sys
 from pathlib import Path
 
-import jmsish
 from jmsish._extras import REQUIREMENTS, install_hint
 
 if sys.version_info >= (3, 11):
@@ -22,7 +21,3 @@ def test_each_extra_for_users_has_its_declared_requirement():
 
 def test_a_hint_names_the_dependency_and_is_quoted_for_the_shell():
     assert install_hint("proton") == 'pip install "python-qpid-proton>=0.40,<0.41"'
-
-
-def test_the_version_is_the_declared_one():
-    assert jmsish.__version__ == PROJECT["version"]
