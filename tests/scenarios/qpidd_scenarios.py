@@ -73,6 +73,54 @@ class QpiddScenarios:
             assert take_bodies(url, f"{queue}.out", len(bodies)) == bodies
             assert worker.health.transactional is (concurrency == 1)
 
+    @pytest.mark.parametrize(("end", "expected"), [("commit", ["b"]), ("rollback", ["a", "b"])])
+    def test_transaction_outlives_its_durable_consumer(self, url, connection, session, topic, end, expected):
+        transacted = connection.create_session(transacted=True)
+        with transacted.create_durable_consumer(topic, "mail") as consumer:
+            send(url, topic, "ab")
+            assert consumer.receive(timeout=30).body == "a"
+        getattr(transacted, end)()
+        assert drain(session.create_durable_consumer(topic, "mail")) == expected
+
+    def test_workers_subscription_keeps_its_backlog_between_runs(self, url, queue, topic):
+        client_id = unique("shop")
+
+        def create_worker():
+            worker = jmsish.Worker(url, client_id=client_id)
+
+            @worker.listener(topic, subscription="mail", durable=True)
+            def forward(body: str, context):
+                context.send(f"{queue}.out", body)
+
+            return worker
+
+        with create_worker():
+            pass
+        send(url, topic, "ab")
+        run_until(create_worker(), processed=2)
+        assert take_bodies(url, f"{queue}.out", 2) == ["a", "b"]
+
+    def test_worker_answers_a_request(self, url, queue):
+        worker = jmsish.Worker(url)
+
+        @worker.listener(queue)
+        def shout(body: str):
+            return body.upper()
+
+        with worker, jmsish.JMSTemplate(url) as jms:
+            assert jms.request(queue, "a", timeout=30).body == "A"
+
+    def test_delays_are_refused(self, url, session, queue):
+        with pytest.raises(jmsish.UnsupportedFeatureError):
+            session.create_producer(queue).send("a", delivery_delay=60)
+        worker = jmsish.Worker(url)
+
+        @worker.listener(queue, retry="requeue")
+        def ignore(body: str): ...
+
+        with pytest.raises(jmsish.UnsupportedFeatureError), worker:
+            pass
+
     def test_durable_subscription_outlives_its_consumer(self, url, session, topic):
         with session.create_durable_consumer(topic, "mail"):
             send(url, topic, "a")
