@@ -99,3 +99,23 @@ def test_operations_share_one_task_and_leave_none(broker):
             assert asyncio.all_tasks() == before
 
     run_scenario(scenario())
+
+
+def test_operation_times_out_although_it_is_cancelled_in_every_iteration(broker, caplog):
+    async def scenario():
+        async with aio.connect(broker.url) as connection:
+            driver = connection._driver
+
+            def operation():
+                yield StepFuture(), driver.time() + 0.05
+
+            task = asyncio.ensure_future(driver.run(operation()))
+            await asyncio.sleep(0)
+            give_up_at = driver.time() + 2
+            while not task.done() and driver.time() < give_up_at:  # as a cancelled AnyIO scope does
+                task.cancel()
+                await asyncio.sleep(0)
+            assert task.cancelled()
+
+    run_scenario(scenario())
+    assert "a cancelled operation failed: timed out" in caplog.text
