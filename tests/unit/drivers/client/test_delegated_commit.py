@@ -2,6 +2,8 @@
 
 import threading
 
+import pytest
+
 import jmsish
 from jmsish.client.transaction import TransactionController
 from tests.support.app import wait_for
@@ -34,3 +36,28 @@ def test_reader_sends_and_writes_the_discharge_of_a_sleeping_thread(url, monkeyp
         wait_for(has_reader_committed)
         bodies = [each.body for each in session.create_browser("q")]
         assert bodies == [f"m{number}" for number in range(len(senders))]
+
+
+def test_no_commit_follows_an_interrupt_between_the_first_step_and_its_wait(broker, monkeypatch):
+    with jmsish.connect(f"amqp://127.0.0.1:{broker.listen().port}", force_sync_send=True) as connection:
+        session = connection.create_session(transacted=True)
+        producer = session.create_producer("q")
+        driver, controller = connection._driver, session._core.controller
+        in_thread(connection.create_session().create_consumer("empty").receive, name="reader")
+        wait_for(lambda: driver._reader and not driver._standby_reading)
+
+        def interrupt():
+            monkeypatch.undo()
+            raise KeyboardInterrupt
+
+        def send_and_commit():
+            yield from producer._core.send(message(1), None)
+            monkeypatch.setattr(driver, "_wake", interrupt)  # `run` calls this after each step
+            yield from session._core.commit()
+
+        with pytest.raises(KeyboardInterrupt) as caught:  # its traceback keeps the procedure alive
+            driver.run(send_and_commit(), delegates=True)
+        wait_for(lambda: not controller.unconfirmed)
+        session.rollback()
+        assert list(session.create_browser("q")) == []
+        del caught
