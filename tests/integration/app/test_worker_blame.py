@@ -289,9 +289,9 @@ def test_refused_commit_backs_off_even_if_the_broker_then_disconnects(classic, m
     """qpidd does that if a queue is full."""
     commit, calls = Receiver.commit, []
 
-    def disconnect_after_refusal(receiver, deliveries):
+    def disconnect_after_refusal(*arguments):
         try:
-            return commit(receiver, deliveries)
+            return commit(*arguments)
         except jmsish.TransactionRolledBackError:
             site.cut_and_wait(worker)
             raise
