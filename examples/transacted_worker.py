@@ -75,6 +75,7 @@ class InvoiceWorker:
 
     def handle_failure(self, message: jmsish.Message, error: Exception) -> None:
         order_id = message.body["order_id"]
+        # Artemis keeps the count of a message above 100 kB at 1, and moves that message to its own DLQ in the end.
         if message.delivery_count >= MAX_ATTEMPTS:
             print(f"  {order_id}: dead-lettered after {message.delivery_count} attempts ({error})")
             self.dead_letters.send(message)
