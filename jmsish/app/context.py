@@ -147,7 +147,7 @@ class Outcome(NamedTuple):
 
 _NO_LISTENER = ListenerFacts()
 # These are not pickled.
-_RUNTIME_SLOTS = ("_listener", "_outcome", "_savepoint", "_variables", "_waiting_since", "_waits_for_pool")
+_RUNTIME_SLOTS = ("_listener", "_offset", "_outcome", "_savepoint", "_variables", "_waiting_since", "_waits_for_pool")
 
 current_context: ContextVar[ListenerContext | None] = ContextVar("jmsish_listener_context", default=None)
 
@@ -165,10 +165,11 @@ class ListenerContext:
         state: A dict for this attempt, in which middleware can pass values to the handler.
         destination: The listener's destination, or None outside a worker.
         subscription: The name of the listener's subscription, or None.
+        deadline: The value of ``time.monotonic()`` at which the listener's ``time_limit`` ends, or None.
     """
 
     __slots__ = (
-        "_closed", "_copy", "_decode_error", "_message", "attempt", "_deadline", "destination", "sent",
+        "_closed", "_copy", "_decode_error", "_message", "attempt", "deadline", "destination", "sent",
         "state", "subscription", *_RUNTIME_SLOTS,
     )  # fmt: skip
 
@@ -189,7 +190,8 @@ class ListenerContext:
         self.state: dict[str, Any] = {}
         self.destination: Destination | None = None
         self.subscription: str | None = None
-        self._deadline: float | None = None
+        self.deadline: float | None = None
+        self._offset = 0.0  # by how much a test's ``time.monotonic()`` was ahead when the time limit began
 
     @property
     def message(self) -> Message:
@@ -199,13 +201,13 @@ class ListenerContext:
         return self._copy
 
     @property
-    def deadline(self) -> float | None:
-        """The value of ``time.monotonic()`` at which the listener's ``time_limit`` ends, or None."""
-        return None if self._deadline is None else self._deadline + read_offset()
+    def _deadline(self) -> float | None:
+        """The deadline on the worker's own clock, which a test cannot freeze."""
+        return None if self.deadline is None else self.deadline - self._offset
 
-    @deadline.setter
-    def deadline(self, value: float | None) -> None:
-        self._deadline = None if value is None else value - read_offset()
+    def _begin_time_limit(self, seconds: float) -> None:
+        self._offset = read_offset()
+        self.deadline = monotonic() + self._offset + seconds
 
     def send(
         self, destination: Destination | str, body: Body = ..., *, json: object = ..., **options: Unpack[SendOptions]
@@ -272,8 +274,8 @@ class ListenerContext:
         self._waiting_since = monotonic()
 
     def _end_wait(self) -> None:
-        if self._waiting_since is not None and self._deadline is not None:
-            self._deadline += monotonic() - self._waiting_since
+        if self._waiting_since is not None and self.deadline is not None:
+            self.deadline += monotonic() - self._waiting_since
         self._waiting_since = None
 
     def _describe_wait(self, seconds: float) -> str:

@@ -9,7 +9,6 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Protocol
 
-from jmsish._time import monotonic
 from jmsish.app.bookkeeping import read_original_topic
 from jmsish.app.context import ListenerContext, OutgoingMessage, current_context
 from jmsish.app.dead_letters import (
@@ -211,7 +210,7 @@ class Job:
         """Return the context and the context variables for a call of the handler."""
         context = self.context = self.create_context()
         if (time_limit := self.listener.settings.time_limit) is not None:
-            context._deadline = monotonic() + time_limit
+            context._begin_time_limit(time_limit)
         variables = self.variables = copy_context()
         variables.run(current_context.set, context)
         return context, variables

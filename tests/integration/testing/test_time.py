@@ -164,6 +164,15 @@ def test_time_limit_stays_real():
     asyncio.run(scenario())
 
 
+def test_deadline_stays_where_a_test_sets_it_when_frozen_time_moves():
+    freezegun = pytest.importorskip("freezegun")
+    with freezegun.freeze_time("2020-01-01") as frozen:
+        context = jmsish.ListenerContext()
+        context.deadline = time.monotonic() + 5
+        frozen.tick(10)
+        assert context.deadline == time.monotonic() - 5
+
+
 def test_harness_works_and_timeouts_end_under_freezegun(api, shop):
     freezegun = pytest.importorskip("freezegun")
     worker, remaining = api.Worker(), []
