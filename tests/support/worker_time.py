@@ -12,7 +12,7 @@ class WorkerTime(Clock):
     def __init__(self, worker):
         self._now = 0.0
         self._worker = worker
-        getattr(worker, "_target", worker)._clock = self
+        getattr(worker, "_target", worker)._timer_clock = self
 
     def now(self):
         return self._now

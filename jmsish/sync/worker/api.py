@@ -68,7 +68,7 @@ class Worker(Listeners):
         self._observers: list[Observer] = []
         self._first_listeners: dict[Hashable, list[Registration]] = {}
         self._supervisor: UnitSupervisor | None = None
-        self._clock = Clock()
+        self._timer_clock = Clock()
         # Set by the worker commands, for --only and --processes.
         self._only: Collection[Destination] | None = None
         self._has_peers = False
@@ -280,7 +280,7 @@ class Worker(Listeners):
         if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
             telemetry.on_worker(self)
         harness = harnesses.get(self._settings.target.alternatives[0].peer)
-        clock = self._clock if harness is None else harness.timer_clock
+        clock = self._timer_clock if harness is None else harness.timer_clock
         self._supervisor = UnitSupervisor(self._settings, dispatchers, tuple(self._observers), self._has_peers, clock)
         add_reporter(self._supervisor)
         if harness is not None:

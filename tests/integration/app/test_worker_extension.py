@@ -238,3 +238,10 @@ def test_private_methods_of_middleware_are_left_alone(worker, jms):
     jms.send("in", "1")
     run_until(worker, processed=1)
     assert timer.starts == 1
+
+
+def test_subclass_may_have_a_clock_of_its_own(worker, broker):
+    getattr(worker, "_target", worker)._clock = object()
+    worker.listener("in")(lambda message: None)
+    send(broker, "a")
+    run_until(worker, processed=1)
