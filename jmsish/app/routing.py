@@ -243,6 +243,9 @@ def find_competitors(dispatchers: Iterable[Dispatcher]) -> list[list[Listener]]:
     """Return each set of listeners that divide a source's messages between them at random."""
     by_source: dict[Source, list[Listener]] = {}
     for dispatcher in dispatchers:
-        if dispatcher.source.selector is None and not dispatcher.source.is_private and None in dispatcher.listeners:
-            by_source.setdefault(dispatcher.source, []).append(dispatcher.listeners[None])
+        source = dispatcher.source
+        # Only on Artemis does a topic with "::" name a queue, and the broker is not known yet.
+        may_be_private = source.is_private or source.is_fully_qualified
+        if source.selector is None and not may_be_private and None in dispatcher.listeners:
+            by_source.setdefault(source, []).append(dispatcher.listeners[None])
     return [listeners for listeners in by_source.values() if len(listeners) > 1]

@@ -192,7 +192,7 @@ def test_conflicting_listeners_are_refused(second, named):
 
 @pytest.mark.parametrize(
     ("destination", "options", "warns"),
-    [("in", {}, True), ("in", {"selector": "n = 1"}, False), ("topic://t", {}, False)],
+    [("in", {}, True), ("in", {"selector": "n = 1"}, False), ("topic://t", {}, False), ("topic://a::b", {}, False)],
 )
 def test_competing_listeners_get_a_warning(worker, caplog, destination, options, warns):
     for _ in range(2):
