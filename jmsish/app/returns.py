@@ -56,13 +56,13 @@ class ReturnedMessages:
     """Applies these rules to one consumer. On other queues, it does nothing."""
 
     def __init__(self, consumer: ClientConsumer, dispatcher: Dispatcher) -> None:
+        self.applies = consumer.session.connection.profile.counts_releases and not consumer.reads_stream
         self.are_held = False
         """Whether they have been fetched, and not released since."""
         self._consumer = consumer
         self._connection = consumer.session.connection
         self._dispatcher = dispatcher
         self._state = dispatcher.state
-        self._applies = self._connection.profile.counts_releases and not consumer.reads_stream
         self._has_looked = False
         self._queue_limit: int | None = -1  # hope for no limit, so that only a possible fetch causes a look-up
         self._had_unread = False
@@ -74,7 +74,7 @@ class ReturnedMessages:
 
     def must_keep(self, suspect: Delivery) -> bool:
         """Return whether giving a suspect back could reorder a group, and it can afford another's crash."""
-        has_place = self._applies and count_returns(suspect)[1] > 0 and (self.are_held or self._is_grouped(suspect))
+        has_place = self.applies and count_returns(suspect)[1] > 0 and (self.are_held or self._is_grouped(suspect))
         return has_place and self._count_spare(suspect) >= 0
 
     def fetch(self) -> Procedure[None]:
@@ -97,7 +97,7 @@ class ReturnedMessages:
     def prepare_close(self, unfinished: Sequence[Delivery]) -> Procedure[None]:
         """Have the returned messages go back together. The ``unfinished`` ones are in the buffer, unless it is lost."""
         consumer = self._consumer
-        if not self._applies:
+        if not self.applies:
             return
         if not self.are_held and any(map(self._needs_fetch, consumer.buffer)):
             yield from self.fetch()
@@ -109,7 +109,7 @@ class ReturnedMessages:
             self._state.sole_returns.pop(consumer.destination, None)
 
     def _needs_fetch(self, delivery: Delivery) -> bool:
-        has_followers = self._applies and self._may_have_followers(delivery)
+        has_followers = self.applies and self._may_have_followers(delivery)
         return has_followers and self._is_grouped(delivery) and self._count_spare(delivery) > 0
 
     def _may_have_followers(self, delivery: Delivery) -> bool:

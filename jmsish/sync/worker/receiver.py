@@ -111,8 +111,9 @@ class Receiver:
 
     def stop_prefetching(self) -> None:
         """Take no message unasked, and let other consumers have the unread ones where that is possible."""
-        if self.reads_ahead:
-            self.set_prefetch(0)
+        self.set_prefetch(0)
+        # On a quorum queue, one that ``fetch_returned`` has made unread again would go behind its successors.
+        if self.reads_ahead and not self.returned.applies:
             self._driver.run(self._release_unread())
         self._driver.flush()
 

@@ -182,6 +182,17 @@ def test_order_is_restored_after_a_loss_with_only_some_returned_messages(site, a
 
 
 @on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [1, 20])
+def test_suspects_keep_their_order_after_two_crashes_and_a_stop(site, app, concurrency):
+    handled = []
+    site.send(*map(str, range(30)), group="customer")
+    site.fail_deliveries(2, count=20)
+    run_until(record_until(site, app, handled, 0, concurrency=concurrency), paused=1)
+    run_until(record_until(site, app, handled, 30, concurrency=concurrency), processed=30)
+    assert handled == list(range(30))
+
+
+@on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize(("group", "is_policy"), [("customer", True), ("customer", False), (None, True)])
 def test_stops_delete_nothing_from_a_queue_with_a_low_limit(server, site, app, group, is_policy):
     handled = []
