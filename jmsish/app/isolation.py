@@ -18,8 +18,12 @@ ask for one message at a time. They wait in line for the worker's one *turn* to 
 So a handler that is simply slow keeps the turn. ``timeout`` is the worker's. A suspect that has passed on the turn
 still occupies its unit, so with a concurrency of 1 only other listeners gain.
 
-A suspect is kept apart from other suspects, not from all messages: running calls and clear sources go on. If its
-crashes hit one of those messages twice, that becomes a suspect too.
+A suspect is kept apart from other suspects, not from all messages. Clear sources go on, and the other units of its own
+source finish what they hold, retries included. One that has a consumer of its own also gets the message for which it
+was already waiting. If the suspect's crashes hit one of those messages twice, that becomes a suspect too.
+
+On a quorum queue, ``returns`` comes first: a suspect with a group may be fetched together with its successors, which
+then stay unread in the worker. Giving a message back counts as a return there.
 """
 
 from __future__ import annotations

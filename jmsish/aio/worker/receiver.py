@@ -72,7 +72,7 @@ class Receiver:
         return SharedReceiver(self, shared) if self._driver.call(shared.join) else None
 
     async def receive(self) -> tuple[Message, Delivery] | None:
-        """Wait for a message. Return None if another unit has interrupted the wait, as it does for a suspect.
+        """Wait for a message. Only a shared consumer returns None, when another unit has taken its messages back.
 
         Raises:
             Abandoned: ``interrupt`` has been called, or the consumer has closed.
