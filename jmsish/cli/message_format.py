@@ -18,6 +18,7 @@ from typing import Any
 
 import jmsish
 from jmsish.cli.errors import UsageError
+from jmsish.cli.parsing import parse_json
 from jmsish.message.base import _RESERVED_PROPERTIES
 from jmsish.types import Array, Decimal32, ULong
 
@@ -119,23 +120,6 @@ def _restore_properties(message: jmsish.Message, properties: dict[str, Any], sha
                     raise
         elif name not in _DELIVERY_PROPERTIES:
             message._properties[name] = _from_json(value)
-
-
-def parse_json(text: str) -> Any:
-    """Parse JSON, or raise ValueError. A repeated key is an error, because all but its last value would be dropped."""
-    try:
-        return json.loads(text, object_pairs_hook=_unique_keys)
-    except RecursionError:
-        raise ValueError("the JSON value is nested too deeply") from None
-
-
-def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    result = {}
-    for key, value in pairs:
-        if key in result:
-            raise ValueError(f"the key {key!r:.60} appears twice in one JSON object; remove or rename one")
-        result[key] = value
-    return result
 
 
 def _parse_line(line: str) -> Any:

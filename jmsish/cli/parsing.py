@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import argparse
+import json
 import re
 from collections.abc import Callable
 from typing import Any, NoReturn
 
 import jmsish
 from jmsish.cli.errors import UsageError
-from jmsish.cli.message_format import parse_json
 from jmsish.cli.output import LOG_LEVELS, print_error
 
 Command = Callable[[argparse.Namespace], int]
@@ -112,6 +112,23 @@ def parse_destination(name: str) -> jmsish.Destination:
     if scheme not in ("queue", "topic") or not rest:
         raise UsageError(f"invalid destination {name!r}: expected queue://NAME, topic://NAME or a queue name")
     return jmsish.Queue(rest) if scheme == "queue" else jmsish.Topic(rest)
+
+
+def parse_json(text: str) -> Any:
+    """Parse JSON, or raise ValueError. A repeated key is an error, because all but its last value would be dropped."""
+    try:
+        return json.loads(text, object_pairs_hook=_unique_keys)
+    except RecursionError:
+        raise ValueError("the JSON value is nested too deeply") from None
+
+
+def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    result = {}
+    for key, value in pairs:
+        if key in result:
+            raise ValueError(f"the key {key!r:.60} appears twice in one JSON object; remove or rename one")
+        result[key] = value
+    return result
 
 
 def parse_assignment(text: str, json_types: tuple[type, ...]) -> tuple[str, Any]:

@@ -10,8 +10,7 @@ from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import input_name, open_input
 from jmsish.cli.management import open_management
-from jmsish.cli.message_format import parse_json
-from jmsish.cli.parsing import EXCHANGE_SCHEME, OneLineParser, parse_assignment, parse_entity, seconds
+from jmsish.cli.parsing import EXCHANGE_SCHEME, OneLineParser, parse_assignment, parse_entity, parse_json, seconds
 
 DEFAULT_TIMEOUT = 30.0
 """Seconds to wait for an exchange that another client has paused with `jmsish freeze`."""

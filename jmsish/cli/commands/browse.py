@@ -13,7 +13,8 @@ from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.dead_letters import has_expired, read_dead_letter
 from jmsish.cli.errors import UsageError
 from jmsish.cli.management import ManagementClient, open_management
-from jmsish.cli.output import print_error, write_json, write_line
+from jmsish.cli.message_output import write_json, write_line
+from jmsish.cli.output import print_error
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int
 from jmsish.cli.queue_lookup import QueueLookup
 from jmsish.cli.queue_scan import browse_by_scan, needs_scan

@@ -7,7 +7,7 @@ import argparse
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
-from jmsish.cli.output import MessageWriter, message_writer
+from jmsish.cli.message_output import MessageWriter, message_writer
 from jmsish.cli.parsing import OneLineParser, non_negative_int, parse_destination, positive_int, seconds
 
 EPILOG = """\

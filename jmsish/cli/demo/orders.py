@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from jmsish.cli.message_format import parse_json
+from jmsish.cli.parsing import parse_json
 
 Body = str | dict[str, Any]
 
