@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from types import TracebackType
 
+from jmsish._process import in_child
 from jmsish.app.context import ListenerContext
 from jmsish.app.handlers import Handler
 
@@ -29,5 +29,4 @@ def install(hook: Hook = _ignore) -> None:
     around = hook
 
 
-if hasattr(os, "register_at_fork"):  # the supervisor would take a forked child's calls for its parent's
-    os.register_at_fork(after_in_child=install)
+in_child(install)  # the supervisor would take a forked child's calls for its parent's

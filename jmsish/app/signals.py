@@ -9,6 +9,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, NoReturn
 
+from jmsish._process import in_child
+
 
 def find_signals(*names: str) -> tuple[signal.Signals, ...]:
     """Return those of the named signals that this platform has."""
@@ -121,5 +123,4 @@ def _on_hangup(number: int, frame: object) -> None:
         signal.raise_signal(signal.SIGTERM)
 
 
-if hasattr(os, "register_at_fork"):  # a forked child runs no worker, so it would ignore the first signal
-    os.register_at_fork(after_in_child=_restore)
+in_child(_restore)  # a forked child runs no worker, so it would ignore the first signal

@@ -9,7 +9,6 @@ The filter inspects the call stack, so that taking a lock needs no bookkeeping.
 
 from __future__ import annotations
 
-import atexit
 import inspect
 import logging
 import threading
@@ -18,8 +17,8 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 
 from jmsish._logging import LOGGERS
+from jmsish._process import at_exit, in_child
 from jmsish._time import monotonic
-from jmsish.drivers.forks import in_child
 
 PATIENCE = 0.2
 """Seconds that drivers wait for the handlers. Records then usually appear before the call that caused them returns."""
@@ -129,5 +128,5 @@ def _reset_in_child() -> None:
 
 for _name in LOGGERS:
     logging.getLogger(_name).filters.insert(0, _defer_inside_driver)  # first: other filters are application code too
-atexit.register(_finish_at_exit)
+at_exit(_finish_at_exit)
 in_child(_reset_in_child)

@@ -7,10 +7,10 @@ have. It must neither write to those sockets nor wait for those locks.
 from __future__ import annotations
 
 import logging
-import os
 import weakref
-from collections.abc import Callable
 from typing import Protocol
+
+from jmsish._process import in_child
 
 
 class ForkAware(Protocol):
@@ -37,12 +37,6 @@ def _disown_all() -> None:
             owner.disown()
     finally:
         logging.disable(before)
-
-
-def in_child(action: Callable[[], None]) -> None:
-    """Register a function to run in the child after a fork. Functions run in registration order."""
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=action)
 
 
 in_child(_disown_all)

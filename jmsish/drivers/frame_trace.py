@@ -10,7 +10,6 @@ in one process appear in order. A trace enabled by the environment variable is f
 
 from __future__ import annotations
 
-import atexit
 import logging
 import os
 import sys
@@ -20,6 +19,7 @@ from time import time
 from typing import Any
 
 from jmsish._logging import escape_controls
+from jmsish._process import at_exit, in_child
 from jmsish.drivers.threads import Mailbox, start_daemon
 from jmsish.engine.trace import FrameLine, FrameReader, Tracer, set_tracer_factory
 
@@ -172,7 +172,8 @@ def _in_child() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork)
+in_child(_in_child)
 
 
 def begin(mode: str = "frm") -> None:
@@ -226,4 +227,4 @@ def follow_environment() -> None:
         log.warning("%s=%s: unknown trace mode, expected %s", VARIABLE, os.environ[VARIABLE], " or ".join(MODES))
     if known:
         begin("raw" if "raw" in known else "frm")
-        atexit.register(_shut_down)
+        at_exit(_shut_down)

@@ -6,14 +6,13 @@ awaits ``Message.acknowledge``.
 
 from __future__ import annotations
 
-import atexit
 import logging
 import weakref
 from collections.abc import Callable
 from typing import Protocol
 
+from jmsish._process import at_exit, in_child
 from jmsish._time import monotonic
-from jmsish.drivers.forks import in_child
 
 _log = logging.getLogger("jmsish.client")
 
@@ -60,6 +59,6 @@ def _close_all() -> None:
         driver.wait_abandoned(max(deadline - monotonic(), 0.0))
 
 
-# Registered on import, so that the application's own exit hooks run first and can still use their connections.
-atexit.register(_close_all)
+# The application's own exit hooks run first, and can still use their connections.
+at_exit(_close_all)
 in_child(open_drivers.clear)

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import threading
 import weakref
+from typing import TYPE_CHECKING
 
-from jmsish.drivers.forks import in_child
-from jmsish.drivers.server.driver import BrokerDriver
+from jmsish._process import in_child
 from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.errors import ConnectionLostError, IllegalStateError
+
+if TYPE_CHECKING:  # every client imports this module, and most never run a broker
+    from jmsish.drivers.server.driver import BrokerDriver
 
 # Weak, so that an unreferenced broker without connections can be collected even if it was never stopped.
 _running: weakref.WeakValueDictionary[str, BrokerDriver] = weakref.WeakValueDictionary()
