@@ -40,7 +40,13 @@ __all__ = [
     "UShort",
 ]
 
-_EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+
+def _real_class(cls: Any) -> Any:
+    """Return ``date`` or ``datetime`` for freezegun's subclass, which a module gets if it is imported in a freeze."""
+    return cls.__base__ if cls.__module__ == "freezegun.api" else cls
+
+
+_EPOCH: datetime = _real_class(datetime)(1970, 1, 1, tzinfo=timezone.utc)
 _MILLISECOND = timedelta(milliseconds=1)
 
 _Self = TypeVar("_Self", bound="_FixedInt")

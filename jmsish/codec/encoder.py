@@ -28,6 +28,7 @@ from jmsish.types import (
     UInt,
     ULong,
     UShort,
+    _real_class,
 )
 
 DEPTH_LIMIT = 64
@@ -320,7 +321,7 @@ _ENCODERS: dict[type, Callable[[Any, int], bytes]] = {
     list: _encode_sequence,
     tuple: _encode_sequence,
     UUID: lambda value, depth: b"\x98" + value.bytes,
-    datetime: lambda value, depth: encode_timestamp(Timestamp.from_datetime(value)),
+    _real_class(datetime): lambda value, depth: encode_timestamp(Timestamp.from_datetime(value)),
     Byte: lambda value, depth: bytes((0x51, value & 0xFF)),
     Short: lambda value, depth: b"\x61" + _SHORT.pack(value),
     Int: lambda value, depth: encode_int(value),

@@ -26,12 +26,13 @@ from uuid import UUID
 from weakref import WeakSet
 
 from jmsish.message.json_schema import OBJECTS, Field, Node, Schema, function_module, put_at
+from jmsish.types import _real_class
 
 _log = logging.getLogger("jmsish.client")
 _reported: WeakSet[type] = WeakSet()
 """The classes that have caused a warning."""
 
-_SIMPLE = frozenset({str, int, bool, type(None), Decimal, UUID, date})
+_SIMPLE = frozenset({str, int, bool, type(None), Decimal, UUID, _real_class(date)})
 _SEQUENCES = (list, tuple, set, frozenset, deque)
 _MINUTE = timedelta(minutes=1)
 _LIBRARIES = sys.stdlib_module_names | {"pydantic"}
