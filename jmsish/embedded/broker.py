@@ -53,6 +53,7 @@ from jmsish.engine.selection import resolve_engine
 from jmsish.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsish.freezing import Freeze, Name, change, current_owner, name_of
 from jmsish.sasl.scram import load_scram_library
+from jmsish.selector.parser import load_parser_library
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -152,6 +153,7 @@ class EmbeddedBroker:
             raise error.in_file(os.fspath(config)) from error
         if self._core.authentication.is_required or self._core.config.router.is_router:
             load_scram_library()  # a login would import it under the broker's lock
+        load_parser_library()  # the first selector would import it under the broker's lock
 
     def _prepare(self) -> None:
         """Create the broker or router, its driver and the users file reader. Each start after a stop needs new ones."""

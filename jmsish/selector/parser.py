@@ -275,6 +275,11 @@ def parse(text: str) -> Node:
         raise error.to_public_error(text) from None
 
 
+def load_parser_library() -> None:
+    """Import Lark ahead of a selector that will be parsed under a driver's lock."""
+    import lark  # noqa: F401
+
+
 @lru_cache(maxsize=1)
 def _parser() -> Lark:
     """Build the parser on first use, so that programs without selectors do not import Lark."""
