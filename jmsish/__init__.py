@@ -17,62 +17,14 @@
 
 from __future__ import annotations
 
-from importlib import import_module
+import os as _os
 from typing import TYPE_CHECKING
 
-from jmsish._api.metadata import ConnectionMetaData
+# pytest and the `jmsish` command import this package whether or not they need it. These modules are the only ones that
+# cannot wait: they register the hooks for exit, fork and old pickles, and take the clocks before a test replaces them.
+from jmsish import _lazy, _pickling, _process, _time  # noqa: F401
 from jmsish._logging import install_log_escaping as _install_log_escaping
 from jmsish._version import VERSION as __version__
-from jmsish.app import DependencyDown, ListenerContext, Listeners, WorkerHealth
-from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
-from jmsish.errors import (
-    ConcurrencyError,
-    ConnectionLostError,
-    DeadLetter,
-    FreezeExpiredError,
-    FreezeReentryError,
-    FreezeTimeoutError,
-    IllegalStateError,
-    InvalidClientIDError,
-    InvalidDestinationError,
-    InvalidSelectorError,
-    JMSError,
-    JMSSecurityError,
-    MessageEOFError,
-    MessageFormatError,
-    MessageNotReadableError,
-    MessageNotWriteableError,
-    NumberFormatError,
-    OperationTimeoutError,
-    RemoteError,
-    ResourceAllocationError,
-    SendRejectedError,
-    TransactionInDoubtError,
-    TransactionInProgressError,
-    TransactionRolledBackError,
-    UnsupportedFeatureError,
-    error_for,
-)
-from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
-from jmsish.modes import AcknowledgeMode, DeliveryMode
-from jmsish.selector import Selector
-from jmsish.sync import (
-    Connection,
-    ConnectionFactory,
-    JMSConsumer,
-    JMSContext,
-    JMSProducer,
-    JMSTemplate,
-    MessageConsumer,
-    MessageProducer,
-    QueueBrowser,
-    Session,
-    TemplateTransaction,
-    Worker,
-    connect,
-    create_context,
-)
-from jmsish.types import Byte, Char, Double, Float, Int, Long, Short
 
 __all__ = [
     "AcknowledgeMode",
@@ -146,22 +98,88 @@ __all__ = [
     "error_for",
 ]
 
-if TYPE_CHECKING:  # a visible __getattr__ would make type checkers accept misspelled names
+if TYPE_CHECKING:
     from jmsish import aio as aio
     from jmsish import testing as testing
+    from jmsish._api.metadata import ConnectionMetaData
+    from jmsish.app import DependencyDown, ListenerContext, Listeners, WorkerHealth
+    from jmsish.destination import Destination, Queue, TemporaryQueue, TemporaryTopic, Topic
     from jmsish.embedded import Binding, EmbeddedBroker
+    from jmsish.errors import (
+        ConcurrencyError,
+        ConnectionLostError,
+        DeadLetter,
+        FreezeExpiredError,
+        FreezeReentryError,
+        FreezeTimeoutError,
+        IllegalStateError,
+        InvalidClientIDError,
+        InvalidDestinationError,
+        InvalidSelectorError,
+        JMSError,
+        JMSSecurityError,
+        MessageEOFError,
+        MessageFormatError,
+        MessageNotReadableError,
+        MessageNotWriteableError,
+        NumberFormatError,
+        OperationTimeoutError,
+        RemoteError,
+        ResourceAllocationError,
+        SendRejectedError,
+        TransactionInDoubtError,
+        TransactionInProgressError,
+        TransactionRolledBackError,
+        UnsupportedFeatureError,
+        error_for,
+    )
+    from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
+    from jmsish.modes import AcknowledgeMode, DeliveryMode
+    from jmsish.selector import Selector
+    from jmsish.sync import (
+        Connection,
+        ConnectionFactory,
+        JMSConsumer,
+        JMSContext,
+        JMSProducer,
+        JMSTemplate,
+        MessageConsumer,
+        MessageProducer,
+        QueueBrowser,
+        Session,
+        TemplateTransaction,
+        Worker,
+        connect,
+        create_context,
+    )
+    from jmsish.types import Byte, Char, Double, Float, Int, Long, Short
 else:
-
-    def __getattr__(name):
-        """Load the broker and asyncio on first use, to keep ``import jmsish`` fast."""
-        if name in ("Binding", "EmbeddedBroker"):
-            return getattr(import_module("jmsish.embedded"), name)
-        if name in ("aio", "broker", "embedded", "freezing", "testing"):
-            return import_module(f"jmsish.{name}")
-        raise AttributeError(f"module 'jmsish' has no attribute {name!r}")
-
-    def __dir__():
-        return sorted({*globals(), *__all__})
-
+    _EXPORTS = {
+        "jmsish._api.metadata": ["ConnectionMetaData"],
+        "jmsish.app": ["DependencyDown", "ListenerContext", "Listeners", "WorkerHealth"],
+        "jmsish.destination": ["Destination", "Queue", "TemporaryQueue", "TemporaryTopic", "Topic"],
+        "jmsish.embedded": ["Binding", "EmbeddedBroker"],
+        "jmsish.errors": [
+            "ConcurrencyError", "ConnectionLostError", "DeadLetter", "FreezeExpiredError", "FreezeReentryError",
+            "FreezeTimeoutError", "IllegalStateError", "InvalidClientIDError", "InvalidDestinationError",
+            "InvalidSelectorError", "JMSError", "JMSSecurityError", "MessageEOFError", "MessageFormatError",
+            "MessageNotReadableError", "MessageNotWriteableError", "NumberFormatError", "OperationTimeoutError",
+            "RemoteError", "ResourceAllocationError", "SendRejectedError", "TransactionInDoubtError",
+            "TransactionInProgressError", "TransactionRolledBackError", "UnsupportedFeatureError", "error_for",
+        ],
+        "jmsish.message": ["BytesMessage", "MapMessage", "Message", "ObjectMessage", "StreamMessage", "TextMessage"],
+        "jmsish.modes": ["AcknowledgeMode", "DeliveryMode"],
+        "jmsish.selector": ["Selector"],
+        "jmsish.sync": [
+            "Connection", "ConnectionFactory", "JMSConsumer", "JMSContext", "JMSProducer", "JMSTemplate",
+            "MessageConsumer", "MessageProducer", "QueueBrowser", "Session", "TemplateTransaction", "Worker", "connect",
+            "create_context",
+        ],
+        "jmsish.types": ["Byte", "Char", "Double", "Float", "Int", "Long", "Short"],
+    }  # fmt: skip
+    _HIDDEN = ["cli", "conformance", "contrib", "monitoring", "otel", "proton", "pytest_plugin", "stores"]
+    _lazy.install(__name__, _EXPORTS, _HIDDEN)
 
 _install_log_escaping()
+if _os.environ.get("JMSISH_TRACE"):
+    _lazy.load_client()  # sets up the trace's logger now, so that the application's logging configuration overrides it

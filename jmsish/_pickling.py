@@ -1,7 +1,7 @@
 """Keep pickles loadable when classes move between modules.
 
 New pickles name a class by its key in ``_LOCATIONS``. Pickles from 0.1.0 name modules that no longer exist, so this
-module registers stand-ins for them. Stored pickles refer to ``jmsish._pickling.create``: never move or rename it.
+module provides stand-ins for them. Stored pickles refer to ``jmsish._pickling.create``: never move or rename it.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from dataclasses import fields
 from importlib import import_module
+from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, TypeVar
 
@@ -115,4 +116,18 @@ class _RemovedModule(ModuleType):
         return _find_class(name)
 
 
-sys.modules.update({name: _RemovedModule(name) for name in _REMOVED_MODULES})
+class _RemovedModuleImporter:
+    """Creates a stand-in when a pickle imports one of ``_REMOVED_MODULES``."""
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        # importlib.abc.Loader is not the base class, because importing it takes longer than the rest of the package.
+        return ModuleSpec(name, self) if name in _REMOVED_MODULES else None  # type: ignore[arg-type]
+
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return _RemovedModule(spec.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        pass
+
+
+sys.meta_path.append(_RemovedModuleImporter())

@@ -3,10 +3,9 @@
 The two classes themselves are in ``jmsish.sync`` and ``jmsish.aio``.
 """
 
-from jmsish.app.context import DeliveryOptions, ListenerContext, OutgoingMessage, SendOptions
-from jmsish.app.health import ListenerHealth, WorkerHealth
-from jmsish.app.listeners import Listeners
-from jmsish.app.policy import DependencyDown
+from typing import TYPE_CHECKING
+
+from jmsish import _lazy
 
 __all__ = [
     "DeliveryOptions",
@@ -18,3 +17,17 @@ __all__ = [
     "SendOptions",
     "WorkerHealth",
 ]
+
+if TYPE_CHECKING:
+    from jmsish.app.context import DeliveryOptions, ListenerContext, OutgoingMessage, SendOptions
+    from jmsish.app.health import ListenerHealth, WorkerHealth
+    from jmsish.app.listeners import Listeners
+    from jmsish.app.policy import DependencyDown
+else:
+    _EXPORTS = {
+        "jmsish.app.context": ["DeliveryOptions", "ListenerContext", "OutgoingMessage", "SendOptions"],
+        "jmsish.app.health": ["ListenerHealth", "WorkerHealth"],
+        "jmsish.app.listeners": ["Listeners"],
+        "jmsish.app.policy": ["DependencyDown"],
+    }
+    _lazy.install(__name__, _EXPORTS)

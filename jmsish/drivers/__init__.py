@@ -6,6 +6,10 @@ modules is one under which no other lock is taken.
 
 import os
 
+from jmsish import _lazy
+
+_lazy.install(__name__)
+
 if os.environ.get("JMSISH_TRACE"):
     from jmsish.drivers.frame_trace import follow_environment
 
