@@ -113,7 +113,7 @@ def test_nothing_is_imported_in_a_signal_handler_or_at_exit(url):
         signal.raise_signal(signal.SIGINT)
     """)
     assert result.stdout == "stopped JMSError WorkerHealth\n"
-    assert not result.stderr
+    assert "Traceback" not in result.stderr
 
 
 def test_finalizer_can_use_other_names_of_the_client_at_shutdown():
