@@ -29,7 +29,12 @@ _lock = threading.RLock()
 
 def load_client() -> None:
     """Import the threaded API, and with it everything that a connection needs."""
-    _import("jmsish.sync")
+    load_module("jmsish.sync.connection")
+
+
+def load_module(module: str) -> Any:
+    """Return one of our modules, importing it if necessary once no other thread is loading."""
+    return _find_imported(module) or _import(module)
 
 
 def install(package: str, exports: Mapping[str, Iterable[str]] | None = None, hidden: Iterable[str] = ()) -> None:
@@ -48,7 +53,8 @@ def install(package: str, exports: Mapping[str, Iterable[str]] | None = None, hi
 
     def load(name: str) -> object:
         if name in sources:
-            value = getattr(_find_imported(sources[name]) or _import_after_client(sources[name]), name)
+            load_client()
+            value = getattr(load_module(sources[name]), name)
             # A test may have patched the source, and its replacement must not outlive the patch.
             if isinstance(value, type) and value.__module__.startswith("jmsish."):
                 namespace[name] = value
@@ -56,8 +62,9 @@ def install(package: str, exports: Mapping[str, Iterable[str]] | None = None, hi
         module = f"{package}.{name}"
         if not is_offered(name) or (module not in sys.modules and find_spec(module) is None):
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        # Our own `from jmsish.drivers import waiting` also arrives here, and must not start to load the client.
-        return _import_after_client(module) if package == "jmsish" else _import(module)
+        if package == "jmsish":  # in other packages, our own `from jmsish.drivers import waiting` arrives here too
+            load_client()
+        return _import(module)
 
     def list_names() -> list[str]:
         # freezegun reads every name of every module, which would load all of jmsish in a test that does not use it.
@@ -81,11 +88,6 @@ def _find_imported(module: str) -> Any:
         if (found := vars(found).get(name)) is None:
             break
     return found
-
-
-def _import_after_client(module: str) -> Any:
-    load_client()
-    return _import(module)
 
 
 def _import(module: str) -> Any:

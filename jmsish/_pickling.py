@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import sys
 from dataclasses import fields
-from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, TypeVar
+
+from jmsish._lazy import load_module
 
 _T = TypeVar("_T")
 
@@ -78,7 +79,7 @@ def _find_class(name: str) -> type[object]:
     if name not in _LOCATIONS:
         raise AttributeError(f"jmsish cannot unpickle a class named {name!r}")
     module, _, attribute = _LOCATIONS[name].rpartition(".")
-    cls: type[object] = getattr(import_module(module), attribute)
+    cls: type[object] = getattr(load_module(module), attribute)
     return cls
 
 

@@ -192,6 +192,11 @@ def test_threads_can_use_different_names_first(patch):
     """)
 
 
+def test_package_of_a_pickled_factory_imports_none_of_its_modules():
+    """Unpickling locks the factory's module before its package, so the opposite order could deadlock."""
+    run_program("import sys, jmsish.sync; assert 'jmsish.sync.connection' not in sys.modules")
+
+
 @needs_fork
 def test_child_can_use_a_name_that_another_thread_was_loading():
     run_program("""
