@@ -15,6 +15,7 @@ also rises when a connection is lost. Each way in which a delivery can end unfin
     8 crashes, or 30 if they may mislead  a dead letter
     8 stalls, or 8 consumer timeouts      a dead letter
     each failure or return                the listener asks for half as many such messages, starting with 64
+    3 returns, in a group                 the listener asks for one such message at a time: see ``returns``
     3 failures, or 3 to 10 returns        no more of them are spent on its group's order: see ``returns``
     19 returns                            a dead letter, before the broker deletes it
 """
@@ -34,6 +35,7 @@ _MAX_HELD = 64
 _FAILURES_FOR_ORDER = 3
 _RETURNS_FOR_ORDER = 10
 _RETURNS_FOR_ORDER_IF_UNKNOWN = 3
+RETURNS_TO_TAKE_SINGLY = 3
 
 
 class Evidence(NamedTuple):
@@ -112,6 +114,8 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     count = max(failures, returns)
     is_unlimited = count == 0 or (evidence.favours_order and count < _FAILURES_FOR_ORDER)
     max_held = UNLIMITED if is_unlimited else max(_MAX_HELD >> (count - 1), 1)
+    if evidence.is_grouped and returns >= RETURNS_TO_TAKE_SINGLY:
+        max_held = 1  # a clean stop then returns nothing, so it neither reorders the group nor counts against it
     return History(crashes, attempts, returns, is_suspect, is_near_deletion, max_held, reason)
 
 

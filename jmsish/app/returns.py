@@ -7,6 +7,9 @@ delivery limit, at which it deletes them. Nothing is therefore fetched:
     for a message without a group
     for one without spare returns (see ``history``)
     for the queue's sole returned message, since looking behind it would make its successor another one
+
+After three returns, the consumer takes such messages one at a time instead. A clean stop finishes the one in hand and
+leaves the others untouched, whatever limit a policy has set. It fetches them only if that one must go back.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 
-from jmsish.app.history import History, count_spare_returns
+from jmsish.app.history import RETURNS_TO_TAKE_SINGLY, History, count_spare_returns
 from jmsish.app.routing import Dispatcher
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
@@ -66,9 +69,13 @@ class ReturnedMessages:
         self._has_looked = False
         self._queue_limit: int | None = -1  # hope for no limit, so that only a possible fetch causes a look-up
         self._had_unread = False
+        self._takes_singly = False
 
     def must_fetch_before(self, delivery: Delivery, history: History) -> bool:
         """Return whether a received message must be put back for ``fetch``. That happens once for each consumer."""
+        if history.returns >= RETURNS_TO_TAKE_SINGLY:
+            self._takes_singly = True
+            return False
         may_fetch = not self._has_looked and self._dispatcher.flow.prefetch != 0
         return may_fetch and history.returns > 0 and self._needs_fetch(delivery)
 
@@ -99,6 +106,9 @@ class ReturnedMessages:
         consumer = self._consumer
         if not self.applies:
             return
+        if self._takes_singly and consumer.link is not None and consumer.link.credit:  # the next one may be on its way
+            with suppress(JMSError):
+                yield from consumer.drain_once(self._connection.request_deadline(_FETCH_SECONDS))
         if not self.are_held and any(map(self._needs_fetch, consumer.buffer)):
             yield from self.fetch()
         if len(unfinished) == 1 and not self._had_unread and not self._may_have_followers(unfinished[0]):

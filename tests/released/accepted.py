@@ -147,7 +147,7 @@ ACCEPTED = (
         _tests("integration/app/test_worker_blame.py", "test_attempts_of_a_message_without_an_id_survive_a_reconnect"),
     ),
     Difference(
-        "The read-ahead shrinks only near a limit, which keeps a group's order.",
+        "A group's returned messages are fetched together, which keeps their order.",
         "6a2b755",
         r"assert \d+ <= 32",
         _tests("integration/app/test_worker_blame.py", "test_cuts_wear_out_few_messages_of_a_hot_group"),

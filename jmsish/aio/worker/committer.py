@@ -358,6 +358,8 @@ class AcknowledgingCommitter(Committer):
         error = await self._confirm() if self._pending else None
         jobs = [job for job in self._sent if not job.unsent]
         self._sent = []
+        if self.stopping.is_set():  # otherwise the acknowledgement asks for a message that could only go back
+            self.receiver.interrupt()
         if jobs and await self.receiver.acknowledge(jobs):
             for job in jobs:
                 job.record_commit(is_confirmed=False)

@@ -209,6 +209,31 @@ def test_stops_delete_nothing_from_a_queue_with_a_low_limit(server, site, app, g
     assert sorted([*handled, *map(int, rest)]) == list(range(150))
 
 
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [20, *slow(1)])
+@pytest.mark.parametrize("argument", [20, *slow(None)])
+def test_stops_between_calls_spend_only_three_returns(server, site, app, concurrency, argument):
+    """So a group keeps its order through any number of them, and no policy's limit of three deletes it."""
+    handled = []
+    site.source = name = uuid.uuid4().hex
+    server.manage("PUT", f"policies/%2F/{name}", {"pattern": name, "definition": {"delivery-limit": 3}})
+    server.declare_queue(name, **({"delivery_limit": argument} if argument else {}))
+    site.send(*map(str, range(150)), group="customer")
+    for count in range(3, 33, 3):
+        worker = app.Worker(site.url)
+
+        def handle(body: str, worker=worker, count=count):
+            handled.append(int(body))
+            if len(handled) == count:
+                worker.stop()
+
+        worker.listener(name, concurrency=concurrency)(handle)
+        with worker:
+            wait_for(lambda count=count: len(handled) >= count)
+    rest = drain_queue(site.url, name, 150 - len(handled))
+    assert [*handled, *map(int, rest)] == list(range(150))
+
+
 # ActiveMQ Classic
 
 

@@ -60,6 +60,10 @@ def test_read_ahead_halves_with_each_redelivery(count):
     assert [judge_with(**{count: number}).max_held for number in range(9)] == [UNLIMITED, 64, 32, 16, 8, 4, 2, 1, 1]
 
 
+def test_group_is_taken_singly_after_three_returns():
+    assert [judge_with(returns=number, is_grouped=True).max_held for number in (2, 3)] == [32, 1]
+
+
 def test_read_ahead_shrinks_later_where_only_order_is_at_stake():
     assert [judge_with(failures=number, favours_order=True).max_held for number in (2, 3)] == [UNLIMITED, 16]
 
