@@ -20,6 +20,19 @@ from tests.support.app import TIMEOUT, take, take_bodies, wait_for
 from tests.support.relay import UP, Relay
 
 
+def wait_until_heard(worker):
+    """Wait until a worker is idle, and the broker has its last acknowledgements and credit."""
+    supervisor, resolve = worker._supervisor, getattr(worker, "_resolve", None)
+
+    async def read_idle():
+        return supervisor.read_idle()
+
+    wait_for(lambda: resolve(read_idle()) if resolve else supervisor.read_idle())
+    creating = supervisor.connection._connection.create_session()  # a round trip, behind those frames
+    if resolve:
+        resolve(creating)
+
+
 class Site(ExitStack):
     """A broker with three queues, and a relay whose connections can be cut."""
 
@@ -92,6 +105,7 @@ class Site(ExitStack):
         self.send("first", "second")  # after these, the broker has credit for more
         with worker:
             wait_for(lambda: worker.health.processed == 2)
+            wait_until_heard(worker)
             near_ends[0].shutdown(socket.SHUT_RDWR)
             assert is_reconnecting.wait(TIMEOUT)
             noticed_at = time.time()
