@@ -47,6 +47,7 @@ _MOVED_IN_0_5_0 = {
     "[0]._session.consumer": "[0]._receiver.consumer",
     "[0]._session._sent": "[0]._committer._sent",
     "subscriber.group.state": "subscriber.dispatcher.state.permits",
+    "env.connection._core.online_waiters": "len(env.connection._core.waiting_calls)",
     "routing.Route": "routing.Listener",
     'routing, "Route"': 'routing, "Listener"',
     "worker._group,": "worker._combine,",
