@@ -147,12 +147,6 @@ ACCEPTED = (
         _tests("integration/app/test_worker_blame.py", "test_attempts_of_a_message_without_an_id_survive_a_reconnect"),
     ),
     Difference(
-        "A group's returned messages are fetched together, which keeps their order.",
-        "6a2b755",
-        r"assert \d+ <= 32",
-        _tests("integration/app/test_worker_blame.py", "test_cuts_wear_out_few_messages_of_a_hot_group"),
-    ),
-    Difference(
         "A negative `retry_after` means an ordinary pause.",
         "6a2b755",
         "DID NOT RAISE",
