@@ -106,7 +106,9 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     elif is_near_deletion:
         reason = f"returned to the queue {returns} times; the broker would soon delete it"
 
-    may_crash = crashes >= max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
+    # A later stall may have cost it a delivery between two calls. That is no guilt, but isolation then protects it too.
+    suspicion = max(crashes, failures - evidence.own_losses) if known.stalls else crashes
+    may_crash = suspicion >= max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
     # At the broker's limit it cannot be given back, so it does not wait for other suspects.
     is_suspect = may_crash and returns < max_returns and not evidence.is_private
 

@@ -30,6 +30,8 @@ def judge_with(limit=DEFAULT_MAX_DELIVERIES, known=None, **evidence):
         ({"failures": 4, "returns": 4, "is_grouped": True}, 4, 2, True),
         ({"known": {"stalls": 2}}, 2, 2, True),
         ({"known": {"stalls": 2, "attempts": 2}}, 2, 2, True),
+        ({"failures": 2, "known": {"stalls": 1}}, 1, 1, True),
+        ({"failures": 2, "own_losses": 1, "known": {"stalls": 1}}, 1, 1, False),
         ({"known": {"timeouts": 2}}, 0, 0, False),
     ],
 )
