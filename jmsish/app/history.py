@@ -16,7 +16,7 @@ also rises when a connection is lost. Each way in which a delivery can end unfin
     8 stalls, or 8 consumer timeouts      a dead letter
     each failure or return                the listener asks for half as many such messages, starting with 64
     3 returns, in a group                 the listener asks for one such message at a time: see ``returns``
-    3 failures, or 3 to 10 returns        no more of them are spent on its group's order: see ``returns``
+    3 failures or returns                 no more of them are spent on its group's order: see ``returns``
     19 returns                            a dead letter, before the broker deletes it
 """
 
@@ -33,8 +33,6 @@ _SUSPECT_CRASHES = 2  # one is normal after a process was killed for any reason
 _LENIENT_MAX_CRASHES = 30
 _MAX_HELD = 64
 _FAILURES_FOR_ORDER = 3
-_RETURNS_FOR_ORDER = 10
-_RETURNS_FOR_ORDER_IF_UNKNOWN = 3
 RETURNS_TO_TAKE_SINGLY = 3
 
 
@@ -128,11 +126,9 @@ def count_spare_returns(failures: int, returns: int, policy: RetryPolicy, queue_
     """
     if policy.has_chosen_limit:  # it is one below the queue's limit, half of which is left for handling the message
         max_returns = (policy.max_deliveries + 1) // 2
-    elif queue_limit is None:  # the default of 20 looks the same as a low limit that a server's policy sets
-        max_returns = _RETURNS_FOR_ORDER_IF_UNKNOWN
-    elif 0 <= queue_limit <= MAX_RETURNS:
+    elif queue_limit is not None and 0 <= queue_limit <= MAX_RETURNS:
         max_returns = 0
-    else:
-        max_returns = _RETURNS_FOR_ORDER
+    else:  # a server's policy, which no client can see, may have lowered whatever the queue was declared with
+        max_returns = RETURNS_TO_TAKE_SINGLY
     max_failures = min(_FAILURES_FOR_ORDER, (policy.max_deliveries - 1) // 2)
     return min(max_failures - failures, max_returns - returns)

@@ -8,8 +8,8 @@ delivery limit, at which it deletes them. Nothing is therefore fetched:
     for one without spare returns (see ``history``)
     for the queue's sole returned message, since looking behind it would make its successor another one
 
-After three returns, the consumer takes such messages one at a time instead. A clean stop finishes the one in hand and
-leaves the others untouched, whatever limit a policy has set. It fetches them only if that one must go back.
+After three returns, the consumer takes such messages one at a time instead. A clean stop finishes the one that it has
+asked for and leaves the others untouched, whatever limit a policy has set.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class ReturnedMessages:
         self._dispatcher = dispatcher
         self._state = dispatcher.state
         self._has_looked = False
-        self._queue_limit: int | None = -1  # hope for no limit, so that only a possible fetch causes a look-up
+        self._queue_limit: int | None = None  # only a possible fetch causes a look-up
         self._had_unread = False
         self._takes_singly = False
 
@@ -83,6 +83,23 @@ class ReturnedMessages:
         """Return whether giving a suspect back could reorder a group, and it can afford another's crash."""
         has_place = self.applies and count_returns(suspect)[1] > 0 and (self.are_held or self._is_grouped(suspect))
         return has_place and self._count_spare(suspect) >= 0
+
+    def must_finish(self, delivery: Delivery) -> bool:
+        """Return whether a message must be handled even at a stop, because it would go back behind its successors."""
+        is_single = self.applies and count_returns(delivery)[1] >= RETURNS_TO_TAKE_SINGLY
+        return is_single and self._may_have_followers(delivery) and self._is_grouped(delivery)
+
+    def receive_last(self) -> Procedure[Delivery | None]:
+        """Deliver a message for which ``must_finish`` holds, if the closing consumer has asked for one."""
+        consumer = self._consumer
+        if self._takes_singly and consumer.link is not None and consumer.link.credit:  # it may be on its way
+            yield from consumer.drain_once(self._connection.request_deadline(_FETCH_SECONDS))
+        # It must not pass a message that another unit has not finished.
+        if consumer.unsettled or not consumer.buffer or not self.must_finish(consumer.buffer[0]):
+            return None
+        if (delivery := consumer.take()) is not None:
+            consumer.session.deliveries.on_delivered(consumer, delivery)
+        return delivery
 
     def fetch(self) -> Procedure[None]:
         """Fetch the remaining returned messages into the consumer's buffer, and restore their order."""
@@ -106,9 +123,6 @@ class ReturnedMessages:
         consumer = self._consumer
         if not self.applies:
             return
-        if self._takes_singly and consumer.link is not None and consumer.link.credit:  # the next one may be on its way
-            with suppress(JMSError):
-                yield from consumer.drain_once(self._connection.request_deadline(_FETCH_SECONDS))
         if not self.are_held and any(map(self._needs_fetch, consumer.buffer)):
             yield from self.fetch()
         if len(unfinished) == 1 and not self._had_unread and not self._may_have_followers(unfinished[0]):

@@ -57,21 +57,22 @@ class Incident(Site):
         assert {*outputs, *letters} == set(self._bodies), "messages were lost"
         return outputs
 
-    def deployments(self, stops=10):
-        """Clean stops keep a group's order, however much each worker has read ahead."""
-        allowed = 0
+    def deployments(self, pauses=10):
+        """Ten clean stops keep a group's order. The first `pauses` find the worker paused, and the others at work."""
+        allowed, is_working = 0, False
 
         def act(body):
-            if len(self._finished) >= allowed:
+            if len(self._finished) >= allowed and not is_working:
                 raise jmsish.DependencyDown
 
         self._fill(150, group="customer")
         worker = self._create_worker(act, batch_size=1, concurrency=1 if self._flow["concurrency"] == 1 else 20)
-        for progress in (25, 0, 1, 10, 0, 0, 5, 20, 1, 0)[:stops]:
+        for stop, progress in enumerate((25, 0, 1, 10, 0, 0, 5, 20, 1, 0)):
             allowed += progress
+            is_working = stop >= pauses
             with worker:
-                wait_for(lambda: worker.health.paused)
-        allowed = len(self._bodies)
+                wait_for(lambda: len(self._finished) >= allowed if is_working else worker.health.paused)  # noqa: B023
+        is_working = True
         outputs = self._account(worker)
         assert outputs == self._bodies, f"the group was reordered: {' '.join(outputs)}"
 

@@ -176,13 +176,13 @@ class System:
 
     def _run_incident(self):
         url = (self._server or self._broker.listen()).url + "?jms.declare=true" * self._declares
-        # A worker keeps the order through ten stops only if it can see the queue's limit.
-        needs_limit = self._server is not None and self._server.name == "rabbitmq" and not self._declares
-        limits = {"delivery_limit": 20} if needs_limit else {}
-        queues = [self.declare(f"incident.{purpose}", **limits) for purpose in ("in", "out", "dead")]
+        # A stop during a pause returns the group's messages, and a policy that no client can see may limit that.
+        is_rabbitmq = self._server is not None and self._server.name == "rabbitmq"
+        arguments = {"pauses": 3} if is_rabbitmq and self.features.incident == "deployments" else {}
+        queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
         flow = {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch")}
         with Incident(url, queues, self.api, flow, self._options, is_real=self._server is not None) as incident:
-            getattr(incident, self.features.incident)()
+            getattr(incident, self.features.incident)(**arguments)
 
     def _publish(self):
         features, choose, sends = self.features, self._choose, []

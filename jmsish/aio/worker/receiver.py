@@ -90,6 +90,20 @@ class Receiver:
         """Return a message that has already arrived, which costs no round trip, or None."""
         return await self.poll() if self._core.buffer else None
 
+    async def receive_last(self) -> tuple[Message, Delivery] | None:
+        """Stop receiving, and return a message that has been asked for and must not go back, or None."""
+        started = time_ns()
+        self.interrupt()
+        return self._read(await self._driver.run(self.returned.receive_last()), started)
+
+    def _read(self, delivery: Delivery | None, started: int) -> tuple[Message, Delivery] | None:
+        if delivery is None:
+            return None
+        message = self.session._to_message(delivery)
+        if self._is_traced:
+            self.consumer._record_receive(started, message, None)
+        return message, delivery
+
     @property
     def has_backlog(self) -> bool:
         return bool(self._core.buffer)
@@ -249,14 +263,6 @@ class SharedReceiver(Receiver):
         started = time_ns()
         await self._driver.refresh()
         return self._read(self._driver.call(self._shared.receive_now), started)
-
-    def _read(self, delivery: Delivery | None, started: int) -> tuple[Message, Delivery] | None:
-        if delivery is None:
-            return None
-        message = self.session._to_message(delivery)
-        if self._is_traced:
-            self.consumer._record_receive(started, message, None)
-        return message, delivery
 
     @property
     def has_backlog(self) -> bool:

@@ -157,12 +157,28 @@ class Unit:
         else:
             await self._isolate(job)
 
+    async def _process_last(self) -> None:
+        """At a stop, finish a message that has been asked for, if going back would cost it its place in its group."""
+        receiver = self._receiver
+        if receiver.returned.applies and not self._jobs and (last := await receiver.receive_last()):
+            self._take(*last)
+        for job in self._jobs[:1]:
+            if receiver.returned.must_finish(job.delivery) and not job.history.is_suspect:
+                await self._admit(job)
+                await self._resolve(job)
+
     # Take
 
     async def _receive(self) -> Job | None:
         self._is_receiving = True  # set before the check, so that interrupt() cannot miss this receive
-        received = None if self._is_stopping() else await self._receiver.receive()
-        self._is_receiving = False
+        try:
+            received = None if self._is_stopping() else await self._receiver.receive()
+        except Abandoned:
+            if not self._is_stopping():
+                raise
+            received = None
+        finally:
+            self._is_receiving = False
         return None if received is None else self._take(*received)
 
     def _take(self, message: Message, delivery: Delivery) -> Job:
@@ -467,13 +483,13 @@ class Unit:
             await self._prepare(client)
             while not self._is_stopping():
                 await self._process_next()
+            await self._process_last()
         except CommitRefused as refusal:
             refusal.job.record_send_error(refusal.error)
             self._decide(refusal.job)
             await self._back_off(refusal.job)
         finally:
             self._has_lost_consumer = receiver.consumer.is_closed
-            self._is_receiving = False
             self._state.permits.end_call(self, self._now())
             self._isolation.leave(self, self._now())
             self._committer.abandon_sends()

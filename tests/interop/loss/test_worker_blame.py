@@ -91,14 +91,14 @@ def test_single_active_consumer_goes_on_after_a_failover_beside_a_slow_handler(s
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize("concurrency", [20, *slow(1)])
 @pytest.mark.parametrize(
-    ("arguments", "options", "stops"), [({"delivery_limit": 20}, {}, 10), ({}, {"max_deliveries": 19}, 10), ({}, {}, 3)]
+    ("arguments", "options", "pauses"), [({"delivery_limit": -1}, {}, 3), ({}, {"max_deliveries": 19}, 10), ({}, {}, 3)]
 )
-def test_clean_stops_keep_a_groups_order(server, app, concurrency, arguments, options, stops):
+def test_clean_stops_keep_a_groups_order(server, app, concurrency, arguments, options, pauses):
     source = f"single.{uuid.uuid4().hex}"
     server.declare_queue(source, single_active_consumer=True, **arguments)
     queues = source, server.create_queue(), server.create_queue()
     with Incident(server.url, queues, app, {"concurrency": concurrency, **options}, {}, is_real=True) as incident:
-        incident.deployments(stops)
+        incident.deployments(pauses)
 
 
 @on_brokers("rabbitmq:quorum")
@@ -193,15 +193,16 @@ def test_suspects_keep_their_order_after_two_crashes_and_a_stop(site, app, concu
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize(("group", "is_policy"), [("customer", True), ("customer", False), (None, True)])
-def test_stops_delete_nothing_from_a_queue_with_a_low_limit(server, site, app, group, is_policy):
+@pytest.mark.parametrize(
+    ("group", "policy", "argument"),
+    [("customer", 5, None), ("customer", 5, -1), ("customer", None, 5), (None, 5, None)],
+)
+def test_stops_delete_nothing_from_a_queue_with_a_low_limit(server, site, app, group, policy, argument):
     handled = []
     site.source = name = uuid.uuid4().hex
-    if is_policy:
-        server.manage("PUT", f"policies/%2F/{name}", {"pattern": name, "definition": {"delivery-limit": 5}})
-        server.declare_queue(name)
-    else:
-        server.declare_queue(name, delivery_limit=5)
+    if policy:
+        server.manage("PUT", f"policies/%2F/{name}", {"pattern": name, "definition": {"delivery-limit": policy}})
+    server.declare_queue(name, **({"delivery_limit": argument} if argument else {}))
     site.send(*map(str, range(150)), group=group)
     for count in range(100, 107):
         run_until(record_until(site, app, handled, count, prefetch=25), paused=1)
@@ -232,6 +233,48 @@ def test_stops_between_calls_spend_only_three_returns(server, site, app, concurr
             wait_for(lambda count=count: len(handled) >= count)
     rest = drain_queue(site.url, name, 150 - len(handled))
     assert [*handled, *map(int, rest)] == list(range(150))
+
+
+def send_and_return_three_times(site, app, count):
+    site.send(*map(str, range(count)), group="customer")
+    site.fail_deliveries(1, count)
+    for _ in range(2):
+        run_until(record_until(site, app, [], 0), paused=1)
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [1, 20])
+def test_stop_keeps_the_place_of_a_message_that_is_on_its_way(site, app, concurrency):
+    handled, is_stopping = [], threading.Event()
+    send_and_return_three_times(site, app, 30)
+    worker = record_until(site, app, handled, 30, concurrency=concurrency)
+
+    def stop_before_passing_on_the_third(source, sink, direction):
+        while data := source.recv(65536):
+            if len(handled) == 2 and b"customer" in data and not is_stopping.is_set():
+                is_stopping.set()
+                wait_for(lambda: worker._supervisor.units[0]._receiver.consumer._core.closing)
+            sink.sendall(data)
+
+    site.relay.relay = stop_before_passing_on_the_third
+    with worker:
+        assert is_stopping.wait(TIMEOUT)
+    assert handled == [0, 1, 2]
+    assert [*handled, *map(int, drain_queue(site.url, site.source, 27))] == list(range(30))
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [1, 20])
+def test_stops_at_any_moment_keep_a_groups_order(site, app, concurrency):
+    """The handler takes no time, so most of these stops come between a request and its message."""
+    handled = []
+    send_and_return_three_times(site, app, 200)
+    for _ in range(10):
+        worker, has_handled = record_until(site, app, handled, 200, concurrency=concurrency), threading.Event()
+        worker.observer(lambda context, error, has_handled=has_handled: has_handled.set())
+        with worker:
+            assert len(handled) == 200 or has_handled.wait(TIMEOUT)
+    assert [*handled, *map(int, drain_queue(site.url, site.source, 200 - len(handled)))] == list(range(200))
 
 
 # ActiveMQ Classic

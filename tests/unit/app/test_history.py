@@ -73,8 +73,8 @@ def test_read_ahead_shrinks_later_where_only_order_is_at_stake():
 @pytest.mark.parametrize(
     ("max_deliveries", "queue_limit", "failures", "stops"),
     [
-        (DEFAULT_MAX_DELIVERIES, -1, 3, 10),
-        (DEFAULT_MAX_DELIVERIES, 20, 3, 10),
+        (DEFAULT_MAX_DELIVERIES, -1, 3, 3),
+        (DEFAULT_MAX_DELIVERIES, 20, 3, 3),
         (DEFAULT_MAX_DELIVERIES, 19, 0, 0),
         (DEFAULT_MAX_DELIVERIES, None, 3, 3),
         (19, None, 3, 10),
