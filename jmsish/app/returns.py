@@ -29,7 +29,7 @@ from jmsish.codec.message import ReceivedMessage, delivery_count_of
 from jmsish.codec.message.sections import bare_offset
 from jmsish.codec.states import RELEASED, Modified
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import JMSError
+from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.message import decode_message
 from jmsish.types import Int, Symbol
 
@@ -62,6 +62,8 @@ class ReturnedMessages:
         self.applies = consumer.session.connection.profile.counts_releases and not consumer.reads_stream
         self.are_held = False
         """Whether they have been fetched, and not released since."""
+        self.has_timed_out = False
+        """Whether the broker has used up the ``close_timeout`` already."""
         self._consumer = consumer
         self._connection = consumer.session.connection
         self._dispatcher = dispatcher
@@ -69,15 +71,11 @@ class ReturnedMessages:
         self._has_looked = False
         self._queue_limit: int | None = None  # only a possible fetch causes a look-up
         self._had_unread = False
-        self._takes_singly = False
 
     def must_fetch_before(self, delivery: Delivery, history: History) -> bool:
         """Return whether a received message must be put back for ``fetch``. That happens once for each consumer."""
-        if history.returns >= RETURNS_TO_TAKE_SINGLY:
-            self._takes_singly = True
-            return False
         may_fetch = not self._has_looked and self._dispatcher.flow.prefetch != 0
-        return may_fetch and history.returns > 0 and self._needs_fetch(delivery)
+        return may_fetch and 0 < history.returns < RETURNS_TO_TAKE_SINGLY and self._needs_fetch(delivery)
 
     def must_keep(self, suspect: Delivery) -> bool:
         """Return whether giving a suspect back could reorder a group, and it can afford another's crash."""
@@ -86,16 +84,21 @@ class ReturnedMessages:
 
     def must_finish(self, delivery: Delivery) -> bool:
         """Return whether a message must be handled even at a stop, because it would go back behind its successors."""
-        is_single = self.applies and count_returns(delivery)[1] >= RETURNS_TO_TAKE_SINGLY
-        return is_single and self._may_have_followers(delivery) and self._is_grouped(delivery)
+        return self.applies and count_returns(delivery)[1] >= RETURNS_TO_TAKE_SINGLY and self._is_grouped(delivery)
 
     def receive_last(self) -> Procedure[Delivery | None]:
-        """Deliver a message for which ``must_finish`` holds, if the closing consumer has asked for one."""
+        """Await what the closing consumer has asked for, and deliver the next message if ``must_finish`` holds."""
         consumer = self._consumer
-        if self._takes_singly and consumer.link is not None and consumer.link.credit:  # it may be on its way
-            yield from consumer.drain_once(self._connection.request_deadline(_FETCH_SECONDS))
+        if consumer.drain.future is not None:  # another unit is waiting for messages, and comes here afterwards
+            return None
+        # A returned message may be on its way. The session's close would release it alone, behind its successors.
+        if not consumer.unsettled and consumer.link is not None and consumer.link.credit:
+            try:
+                yield from consumer.drain_once(self._connection.close_deadline())
+            except OperationTimeoutError:
+                self.has_timed_out = True
         # It must not pass a message that another unit has not finished.
-        if consumer.unsettled or not consumer.buffer or not self.must_finish(consumer.buffer[0]):
+        if consumer.unsettled or self.has_timed_out or not consumer.buffer or not self.must_finish(consumer.buffer[0]):
             return None
         if (delivery := consumer.take()) is not None:
             consumer.session.deliveries.on_delivered(consumer, delivery)

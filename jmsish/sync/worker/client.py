@@ -104,9 +104,9 @@ def read_link_name(consumer: MessageConsumer) -> str | None:
     return None if (link := consumer._core.link) is None else link.name
 
 
-def close_session(session: Session) -> bool:
+def close_session(session: Session, waits: bool = True) -> bool:
     """Return False if the broker did not respond in time."""
-    deadline = Deadline.for_close(session._core.connection)
+    deadline = Deadline.for_close(session._core.connection) if waits else Deadline(session._core.connection, 0.0)
     with suppress(JMSError):
         session._close(deadline, callback_deadline=deadline)
     return deadline.remaining() != 0

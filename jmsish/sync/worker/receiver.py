@@ -230,7 +230,7 @@ class Receiver:
         self._driver.call(self.held.release, unfinished)
         self._driver.call(self._core.begin_close)
         self._driver.run(self.returned.prepare_close(unfinished))
-        return close_session(self.session)
+        return close_session(self.session, waits=not self.returned.has_timed_out)
 
 
 class SharedReceiver(Receiver):

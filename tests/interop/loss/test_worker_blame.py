@@ -1,5 +1,6 @@
 """Lost connections and clean stops cost a worker no good message on real brokers."""
 
+import random
 import threading
 import uuid
 
@@ -265,16 +266,20 @@ def test_stop_keeps_the_place_of_a_message_that_is_on_its_way(site, app, concurr
 
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize("concurrency", [1, 20])
-def test_stops_at_any_moment_keep_a_groups_order(site, app, concurrency):
-    """The handler takes no time, so most of these stops come between a request and its message."""
-    handled = []
-    send_and_return_three_times(site, app, 200)
-    for _ in range(10):
+@pytest.mark.parametrize("seed", [0, *slow(1, 2, 3, 4)])
+def test_stops_at_any_moment_keep_a_groups_order_and_delete_nothing(server, site, app, concurrency, seed):
+    """A stop right after the start meets the first request or a fetch. Others meet a message on its way."""
+    handled, choices = [], random.Random(seed)
+    site.source = name = uuid.uuid4().hex
+    server.manage("PUT", f"policies/%2F/{name}", {"pattern": name, "definition": {"delivery-limit": 3}})
+    server.declare_queue(name, single_active_consumer=True)
+    site.send(*map(str, range(200)), group="customer")
+    for _ in range(12):
         worker, has_handled = record_until(site, app, handled, 200, concurrency=concurrency), threading.Event()
         worker.observer(lambda context, error, has_handled=has_handled: has_handled.set())
         with worker:
-            assert len(handled) == 200 or has_handled.wait(TIMEOUT)
-    assert [*handled, *map(int, drain_queue(site.url, site.source, 200 - len(handled)))] == list(range(200))
+            assert choices.random() < 0.6 or len(handled) == 200 or has_handled.wait(TIMEOUT)
+    assert [*handled, *map(int, drain_queue(site.url, name, 200 - len(handled)))] == list(range(200))
 
 
 # ActiveMQ Classic
