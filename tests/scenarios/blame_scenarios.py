@@ -80,6 +80,7 @@ class Site(ExitStack):
         Returns the delivery count and the attempt of each call.
         """
         calls, near_ends, relayed = [], [], bytearray()
+        is_cut = threading.Event()
         is_reconnecting, is_repaired = threading.Event(), threading.Event()
 
         def keep_brokers_end_open(source, sink, direction):
@@ -90,6 +91,9 @@ class Site(ExitStack):
                     is_repaired.wait(TIMEOUT)
             with suppress(OSError):
                 while data := source.recv(65536):
+                    # A read that is under way can outlast the shutdown, and would pass on the worker's close frame.
+                    if is_cut.is_set() and source is near_ends[0]:
+                        break
                     relayed.extend(data)
                     with suppress(OSError):
                         sink.sendall(data)
@@ -106,6 +110,7 @@ class Site(ExitStack):
         with worker:
             wait_for(lambda: worker.health.processed == 2)
             wait_until_heard(worker)
+            is_cut.set()
             near_ends[0].shutdown(socket.SHUT_RDWR)
             assert is_reconnecting.wait(TIMEOUT)
             noticed_at = time.time()
