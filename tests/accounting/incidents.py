@@ -48,7 +48,9 @@ class Incident(Site):
             def collect():
                 for bodies, consumer in zip((outputs, letters), consumers, strict=True):
                     bodies.extend(message.body for message in iter(consumer.receive_no_wait, None))
-                return len({*outputs, *letters}) == len(self._bodies) or until()
+                # Without transactions, a message's output can arrive although its acknowledgement is lost.
+                ended = (set(outputs) - set(dead)) | set(letters)
+                return len(ended) == len(self._bodies) or until()
 
             with worker:
                 wait_for(collect)
