@@ -79,6 +79,7 @@ class Alarm:
         """Disable the alarm and let its thread exit."""
         with self._lock:
             self._stopped = True
+            self._wake = None  # it leads back to the owner, whose finalizer would then keep both alive for ever
             self._changed.notify()
 
     def disown(self) -> None:

@@ -116,6 +116,17 @@ def test_unstopped_broker_is_collected() -> None:
         pass
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("listens", [False, True], ids=["vm", "tcp"])
+def test_stopped_broker_is_collected(listens: bool) -> None:
+    with EmbeddedBroker() as broker, connect(broker.listen().url if listens else broker.url) as connection:
+        connection.create_session().create_producer("orders").send("never received")
+        gone = weakref.ref(broker._driver)
+    del broker, connection
+    gc.collect()
+    assert gone() is None
+
+
 # Names.
 
 
