@@ -182,7 +182,11 @@ class BlameScenarios:
     @pytest.mark.slow
     @pytest.mark.parametrize("options", [{"concurrency": 4}, {"prefetch": 20}], ids=["concurrent", "prefetch"])
     def test_followers_of_a_message_that_kills_running_workers_are_not_blamed(self, site, options):
-        """The workers are all past their first message, so each reads ahead when the guilty one reaches it."""
+        """The workers are all past their first message, so each reads ahead when the guilty one reaches it.
+
+        On an overloaded machine, a race in Artemis 2.56.0 can stall this. A delivery task that is left over from the
+        dead connection clears `MessageReferenceImpl.onDelivery`, so the next consumer never gets the message.
+        """
         script = Path(__file__).parents[1] / "support" / "crashing_worker.py"
         names = (str(each) for each in (site.source, site.target, site.dead))
         command = [sys.executable, script, site.url, *names, json.dumps({"max_deliveries": 4, **options})]
