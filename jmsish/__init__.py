@@ -21,8 +21,8 @@ import os as _os
 from typing import TYPE_CHECKING
 
 # pytest and the `jmsish` command import this package whether or not they need it. These modules are the only ones that
-# cannot wait: they register the hooks for exit, fork and old pickles, and take the clocks before a test replaces them.
-from jmsish import _lazy, _pickling, _process, _time  # noqa: F401
+# never wait: they register the hooks for exit, fork and old pickles, and take the clocks before a test replaces them.
+from jmsish import _lazy, _pickling, _preload, _process, _time  # noqa: F401
 from jmsish._logging import install_log_escaping as _install_log_escaping
 from jmsish._version import VERSION as __version__
 
@@ -179,7 +179,10 @@ else:
     }  # fmt: skip
     _HIDDEN = ["cli", "conformance", "contrib", "monitoring", "otel", "proton", "pytest_plugin", "stores"]
     _lazy.install(__name__, _EXPORTS, _HIDDEN)
+    # Python leaves a zip file's path relative, and the program may change its directory before the rest is loaded.
+    __path__[:] = map(_os.path.abspath, __path__)
 
 _install_log_escaping()
-if _os.environ.get("JMSISH_TRACE"):
-    _lazy.load_client()  # sets up the trace's logger now, so that the application's logging configuration overrides it
+# A trace needs its logger now, so that the application's logging configuration overrides it.
+if _os.environ.get("JMSISH_TRACE") or not _preload.is_importing_submodule():
+    _preload.preload()

@@ -2,6 +2,7 @@
 
 jmsish loads in a few large steps: the client, the template, the worker and the broker. The first use of a name loads
 everything that its object needs later, so that nothing is imported under a lock, in a signal handler or at exit.
+``_preload`` takes the first steps earlier where it can.
 
 A package also imports its lazy names under ``if TYPE_CHECKING``, for type checkers and for tools such as PyInstaller.
 Type checkers do not see the ``__getattr__`` that ``install`` adds, so they still report misspelled names.
@@ -34,7 +35,7 @@ def load_client() -> None:
 
 def load_module(module: str) -> Any:
     """Return one of our modules, importing it if necessary once no other thread is loading."""
-    return _find_imported(module) or _import(module)
+    return find_imported(module) or _import(module)
 
 
 def install(package: str, exports: Mapping[str, Iterable[str]] | None = None, hidden: Iterable[str] = ()) -> None:
@@ -78,7 +79,7 @@ def install(package: str, exports: Mapping[str, Iterable[str]] | None = None, hi
     namespace.update(__getattr__=load, __dir__=list_names)
 
 
-def _find_imported(module: str) -> Any:
+def find_imported(module: str) -> Any:
     """Return a module if its import has finished, which is when Python makes it an attribute of its package.
 
     Unlike an import, this takes no lock, and still works in a finalizer after ``sys.modules`` has been emptied.

@@ -15,6 +15,7 @@ The mark ``jms_broker`` takes the keyword arguments of ``EmbeddedBroker``, and `
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from dataclasses import replace
 from importlib import import_module
@@ -24,8 +25,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import pytest
 
 import jmsish
+from jmsish import _preload
 
-# pytest loads this module in every project that has jmsish installed, so only a fixture may import the rest of jmsish.
+# pytest loads this module in every project that has jmsish installed, so it must not import the rest of jmsish.
 _LAZY_NAMES = {
     "ConnectionSettings": "jmsish.app.settings",
     "Handler": "jmsish.app.handlers",
@@ -53,6 +55,8 @@ MARKS = {
 }
 _FAULTS = ("none", "before_commit", "after_commit", "duplicate")
 
+sys.meta_path.insert(0, _preload.ModuleRestorer())  # now, because conftest.py runs before any hook
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.getgroup("jmsish").addoption(
@@ -69,6 +73,12 @@ def pytest_configure(config: pytest.Config) -> None:
         "markers",
         f"jms_faults(*faults): run a jms_harness test for each of {', '.join(_FAULTS)}, or for none and these",
     )
+
+
+def pytest_collection_finish() -> None:
+    # This plugin has imported the package, so the application's own import has not loaded the client.
+    if _preload.is_imported_by_application():
+        _preload.preload()
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import jmsish
-from tests.support.programs import run_program
+from tests.support.programs import run_program, run_unloaded
 
 ROOT = Path(jmsish.__file__).parent
 PICKLES = sorted(Path(__file__).with_name("pickles").glob("*.json"))
@@ -37,7 +37,7 @@ def test_type_checkers_see_the_same_names(name):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", EXPORTING)
 def test_dir_and_star_import_have_every_export(name):
-    run_program(f"""
+    run_unloaded(f"""
         import {name} as package
         assert set(package.__all__) <= set(dir(package))
         from {name} import *
@@ -70,7 +70,7 @@ def test_package_can_be_imported_first_and_has_its_submodules(name):
 
 @pytest.mark.slow
 def test_submodules_are_attributes_of_the_top_package():
-    run_program("""
+    run_unloaded("""
         import jmsish
         jmsish.codec.frames, jmsish.errors.JMSError, jmsish.types.Symbol, jmsish.events, jmsish.options.Proxy
         jmsish.app.policy.RetryPolicy, jmsish.sync.worker.Worker, jmsish.broker.BrokerConfig, jmsish.freezing.Freeze
@@ -78,7 +78,7 @@ def test_submodules_are_attributes_of_the_top_package():
 
 
 def test_probing_for_other_names_loads_nothing():
-    run_program("""
+    run_unloaded("""
         import sys, jmsish
         before = set(sys.modules)
         for name in ("conect", "__wrapped__", "__main__", "pytest_plugins", "contrib", "sync.worker", ""):
@@ -90,7 +90,7 @@ def test_probing_for_other_names_loads_nothing():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["connect", "Worker", "EmbeddedBroker", "aio.JMSTemplate", "app.Listeners"])
 def test_name_can_be_patched_before_its_first_use(name):
-    run_program(f"""
+    run_unloaded(f"""
         from unittest import mock
         import jmsish
         with mock.patch("jmsish.{name}", autospec=True) as replacement:
@@ -103,7 +103,7 @@ def test_name_can_be_patched_before_its_first_use(name):
 @pytest.mark.parametrize("source", ["sync.connect", "sync.Connection", "sync.worker.Worker"])
 def test_first_use_does_not_keep_a_patch_of_the_source(source):
     name = source.rpartition(".")[2]
-    run_program(f"""
+    run_unloaded(f"""
         from unittest import mock
         import jmsish
         with mock.patch("jmsish.{source}", autospec=True) as replacement:

@@ -27,8 +27,8 @@ from jmsish.contrib.relay.refusals import SEND_ERRORS, Refusals, SendError, is_u
 from jmsish.contrib.rows import read_delivery_time, send_row
 from jmsish.contrib.storage import Row, Selection, describe_error, now_milliseconds
 from jmsish.errors import JMSError, OperationTimeoutError, UnsupportedFeatureError
+from jmsish.profiles import missing_at
 from jmsish.profiles.profile import DELAY
-from jmsish.profiles.recognise import missing_at
 from jmsish.sync.pool import CachingSession, SharedConnection
 from jmsish.sync.producer import MessageProducer
 

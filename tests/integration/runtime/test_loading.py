@@ -1,26 +1,63 @@
 """A program loads only the parts of jmsish that it uses, and loading them late is safe."""
 
 import os
+import shutil
 import subprocess
 import sys
 from importlib.util import find_spec
+from pathlib import Path
 
 import pytest
 
 import jmsish
-from tests.support.programs import run_program
+from tests.support.programs import run_program, run_unloaded
 
 pytestmark = pytest.mark.slow
 needs_fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 
 UNRELATED_TEST = """
-import sys
+import sys, types
+
+class LazyModule(types.ModuleType):
+    @property
+    def __dict__(self):
+        sys.modules["loaded_by_inspection"] = self
+        return {}
+
+sys.modules.update(lazy=LazyModule("lazy"), absent=None)
 
 def test_unrelated(pytestconfig):
     assert pytestconfig.pluginmanager.has_plugin("jmsish.pytest_plugin")
     loaded = [name for name in sys.modules if name.partition(".")[0] == "jmsish"]
     assert len(loaded) <= 20, loaded
+    assert "loaded_by_inspection" not in sys.modules
 """
+
+# The template and the worker each meet the client's classes, and a broker is found by its name.
+LATER_TEST = """
+def test_later():
+    import datetime, jmsish, pytest
+    from jmsish.destination import Queue
+    from jmsish.errors import JMSError
+    from jmsish.testing import Harness
+
+    assert Queue is jmsish.Queue
+    with pytest.raises(JMSError):
+        jmsish.connect("vm://nobody")
+    worker, received = jmsish.Worker(), []
+    worker.listener(Queue("orders"))(lambda message: received.append(message.body))
+    with Harness() as harness:
+        harness.start(worker)
+        harness.send(Queue("orders"), json=[datetime.date(2021, 2, 3)])
+        harness.wait_until_idle()
+    assert received == ['["2021-02-03"]']
+"""
+PATCHES = [
+    "patch.dict('sys.modules', boto3=Mock())",
+    "patch('datetime.date')",
+    "patch('os.urandom')",
+    "patch('jmsish.errors.JMSError')",
+]
 
 
 @pytest.fixture
@@ -29,20 +66,27 @@ def url():
         yield broker.listen().url
 
 
-def test_unrelated_pytest_run_loads_few_modules(tmp_path):
-    (tmp_path / "test_unrelated.py").write_text(UNRELATED_TEST)
+def run_pytest(folder, source):
+    (folder / "test_application.py").write_text(source)
     command = [sys.executable, "-m", "pytest", "-p", "jmsish.pytest_plugin"]
     environment = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True)
+    result = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_help_does_not_load_the_client():
-    run_program("""
-        import contextlib, sys
-        from jmsish.cli.main import main
+def test_unrelated_pytest_run_loads_few_modules(tmp_path):
+    run_pytest(tmp_path, UNRELATED_TEST)
+
+
+@pytest.mark.parametrize(
+    "start", ["from jmsish.cli.main import main; main()", "runpy.run_module('jmsish')"], ids=["script", "module"]
+)
+def test_help_does_not_load_the_client(start):
+    run_program(f"""
+        import contextlib, runpy, sys
+        sys.argv = ["jmsish", "--help"]
         with contextlib.suppress(SystemExit):
-            main(["--help"])
+            {start}
         loaded = [name for name in sys.modules if name.startswith("jmsish")]
         assert len(loaded) <= 20 and "ssl" not in sys.modules, loaded
     """)
@@ -68,7 +112,7 @@ def test_sending_loads_neither_worker_nor_broker(url):
 
 
 def test_nothing_is_imported_under_a_lock():
-    run_program("""
+    run_unloaded("""
         import sys, jmsish
         from tests.support import portable_scenarios
         from tests.support.locked_logging import holds_driver_lock
@@ -91,7 +135,7 @@ def test_nothing_is_imported_under_a_lock():
 
 
 def test_nothing_is_imported_in_a_signal_handler_or_at_exit(url):
-    result = run_program(f"""
+    result = run_unloaded(f"""
         import signal, sys, jmsish
 
         def report_import(event, arguments):
@@ -117,7 +161,7 @@ def test_nothing_is_imported_in_a_signal_handler_or_at_exit(url):
 
 
 def test_finalizer_can_use_other_names_of_the_client_at_shutdown():
-    result = run_program("""
+    result = run_unloaded("""
         import jmsish
 
         class Resource:
@@ -130,7 +174,7 @@ def test_finalizer_can_use_other_names_of_the_client_at_shutdown():
 
 
 def test_exit_hook_can_use_a_connection_that_was_opened_after_it_was_registered(url):
-    result = run_program(f"""
+    result = run_unloaded(f"""
         import atexit, jmsish
 
         @atexit.register
@@ -155,7 +199,7 @@ def test_trace_includes_the_close_at_exit(url):
 
 
 def test_loggers_escape_before_the_client_is_loaded():
-    result = run_program(r"""
+    result = run_unloaded(r"""
         import logging, sys, jmsish
         logging.basicConfig(stream=sys.stdout, format="%(message)s")
         logging.getLogger("jmsish.client").warning("a\nb")
@@ -164,10 +208,11 @@ def test_loggers_escape_before_the_client_is_loaded():
 
 
 @pytest.mark.parametrize("patch", ["", "gevent.monkey.patch_all", "eventlet.monkey_patch"])
-def test_threads_can_use_different_names_first(patch):
+@pytest.mark.parametrize("run", [run_program, run_unloaded])
+def test_threads_can_use_different_names_first(run, patch):
     if patch and find_spec(patch.partition(".")[0]) is None:
         pytest.skip("not installed")
-    run_program(f"""
+    run(f"""
         import pkgutil, sys, warnings, jmsish
         if {patch!r}:
             warnings.simplefilter("ignore")
@@ -199,7 +244,7 @@ def test_package_of_a_pickled_factory_imports_none_of_its_modules():
 
 @needs_fork
 def test_child_can_use_a_name_that_another_thread_was_loading():
-    run_program("""
+    run_unloaded("""
         import os, signal, sys, threading, warnings, jmsish
 
         loading, forking = threading.Event(), threading.Event()
@@ -224,7 +269,7 @@ def test_child_can_use_a_name_that_another_thread_was_loading():
 
 def test_freezegun_loads_nothing():
     pytest.importorskip("freezegun")
-    run_program("""
+    run_unloaded("""
         import sys, freezegun, jmsish
         with freezegun.freeze_time("2020-01-01"):
             assert "jmsish.sync" not in sys.modules
@@ -233,7 +278,7 @@ def test_freezegun_loads_nothing():
 
 def test_first_use_under_freezegun_leaves_no_fake_classes():
     pytest.importorskip("freezegun")
-    run_program("""
+    run_unloaded("""
         import datetime, freezegun, jmsish
         with freezegun.freeze_time("2020-01-01"):
             jmsish.connect
@@ -244,7 +289,7 @@ def test_first_use_under_freezegun_leaves_no_fake_classes():
 
 
 def test_first_use_does_not_keep_a_patched_clock(url):
-    run_program(f"""
+    run_unloaded(f"""
         from unittest import mock
         import jmsish
         with mock.patch("time.time", return_value=1.0):
@@ -253,4 +298,82 @@ def test_first_use_does_not_keep_a_patched_clock(url):
             session = connection.create_session()
             session.create_producer("orders").send("order")
             assert session.create_consumer("orders").receive(30).jms_timestamp > 1000
+    """)
+
+
+def first_test(patch):
+    return f"""
+from unittest.mock import Mock, patch
+
+def test_first():
+    with {patch}:
+        import jmsish
+        jmsish.Queue, jmsish.JMSTemplate, jmsish.Worker
+"""
+
+
+@pytest.mark.parametrize("patch", PATCHES)
+def test_patch_around_the_first_use_does_not_affect_later_tests_in_pytest(tmp_path, patch):
+    run_pytest(tmp_path, "import jmsish as jms" + first_test(patch) + LATER_TEST)
+
+
+@pytest.mark.parametrize("patch", PATCHES)
+def test_patch_around_the_first_use_does_not_affect_later_tests_in_unittest(patch):
+    run_program("import unittest, jmsish", first_test(patch), LATER_TEST, "test_first(); test_later()")
+
+
+@pytest.mark.parametrize("call", ["", "test_first()"], ids=["in_a_test", "during_collection"])
+def test_modules_that_a_patch_has_removed_are_not_loaded_twice_in_pytest(tmp_path, call):
+    run_pytest(tmp_path, first_test(PATCHES[0]) + call + LATER_TEST)
+
+
+def test_every_removed_module_is_restored_except_those_that_may_have_a_stub():
+    run_program("""
+        import sys, jmsish.pytest_plugin
+        from unittest import mock
+
+        def list_modules():
+            return {name: module for name, module in sys.modules.items() if name.startswith("jmsish")}
+
+        with mock.patch.dict(sys.modules):
+            jmsish.Worker, jmsish.JMSTemplate, jmsish.aio.Worker, jmsish.testing.Harness
+            loaded = list_modules()
+            import jmsish.conformance
+        import jmsish.errors
+        del loaded["jmsish.profiles.recognise"]  # a function of its name hides it, and it has no classes or state
+        assert list_modules() == loaded, list_modules().keys() ^ loaded.keys()
+    """)
+
+
+def test_patch_of_a_source_leaves_the_exported_name_alone():
+    run_program("""
+        from unittest import mock
+        import jmsish
+        with mock.patch("jmsish.sync.connect") as connect, mock.patch("jmsish.sync.Worker") as worker:
+            assert jmsish.connect is not connect and jmsish.Worker is not worker
+    """)
+
+
+def test_first_use_of_the_client_imports_nothing():
+    """An import could fail then: in a finalizer, without file descriptors, or after a change of `sys.path`."""
+    run_program("""
+        import sys, jmsish
+        sys.meta_path.clear()
+        try:
+            jmsish.connect("vm://nobody")
+        except jmsish.JMSError:
+            sys.exit(0)
+        sys.exit(1)
+    """)
+
+
+def test_worker_loads_from_a_relative_zip_file_after_a_change_of_directory(tmp_path):
+    shutil.make_archive(tmp_path / "vendor", "zip", Path(jmsish.__file__).parents[1], "jmsish")
+    run_program(f"""
+        import os, sys
+        os.chdir({str(tmp_path)!r})
+        sys.path.insert(0, "vendor.zip")
+        import jmsish
+        os.chdir("..")
+        assert "vendor.zip" in sys.modules[jmsish.Worker.__module__].__file__
     """)
