@@ -723,3 +723,25 @@ def test_lost_connection_is_reported_once_for_each_listener(app, profile, caplog
                 site.cut_and_wait(worker)
             clock.wait_until_idle()
     assert sorted(re.findall(r"cannot consume from queue://(\w+)", caplog.text)) == ["in", "in", "out", "out"]
+
+
+def test_unit_that_notices_a_loss_late_does_not_report_it_again(site, caplog):
+    started, release = threading.Event(), threading.Event()
+    worker = jmsish.Worker(site.relay_url)
+    worker.listener("in", concurrency=2)(lambda message: None)
+
+    @worker.observer
+    def block_once(context, error):
+        if not started.is_set():
+            started.set()
+            release.wait(TIMEOUT)
+
+    with worker:
+        site.send("a")
+        assert started.wait(TIMEOUT)
+        site.cut_and_wait(worker)
+        site.send("b")
+        wait_for(lambda: worker.health.processed == 1)  # the other unit has subscribed again
+        release.set()
+        WorkerTime(worker).wait_until_idle()
+    assert caplog.text.count("cannot consume from") == 1
