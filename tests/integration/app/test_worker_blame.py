@@ -480,6 +480,28 @@ def test_decision_to_dead_letter_survives_a_reconnect(app, profile):
     assert calls == ["1"]
 
 
+@on_both_kinds
+@pytest.mark.parametrize(("error", "expected"), [(KeyError, [1, 2, 3]), (jmsish.DeadLetter, [1])])
+def test_failure_counts_for_a_redelivery_that_arrived_during_the_call(app, profile, error, expected):
+    with open_site(profile) as site:
+        worker, attempts, may_end = app.Worker(site.relay_url), [], threading.Event()
+
+        @site.listen(worker, concurrency=2, max_attempts=3)
+        def handle(body: str, context):
+            attempts.append(context.attempt)
+            may_end.wait(TIMEOUT)
+            raise error
+
+        site.send("1", group="account")  # the group makes the redelivery wait for the first call
+        with worker:
+            wait_for(lambda: attempts)
+            site.relay.cut()
+            wait_for(lambda: worker.health.listeners[0].in_flight == 2)
+            may_end.set()
+            wait_for(lambda: worker.health.dead_lettered)
+    assert attempts == expected
+
+
 def test_dead_letter_keeps_neither_its_data_nor_a_corrected_message_from_the_handler(quorum, monkeypatch):
     monkeypatch.setattr("jmsish.app.job._log.disabled", True)  # pytest would keep the traceback
     worker, locals_seen = jmsish.Worker(quorum.relay_url), weakref.WeakSet()
