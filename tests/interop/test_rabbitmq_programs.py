@@ -110,7 +110,7 @@ def test_portable_test_of_the_testing_guide(url, tmp_path, monkeypatch):
         ("worker", "create_worker", "events", {"json": {}, "type": "order.paid"}),
         ("worker", "shipping", "parcels", {"json": {}}),
         ("retries", "worker", "payments", {"json": {"amount": 1}}),
-        ("dead-letters", "worker", "topic://orders", {"json": {}}),
+        ("dead-letters", "worker", "topic://order-events", {"json": {}}),
     ],
 )
 def test_guide_that_defines_a_worker(url, tmp_path, page, variable, destination, options):

@@ -15,7 +15,7 @@ EPILOGS = {
     "create": """\
 examples:
   jmsish create amqp://localhost orders max_delivery_attempts=5 dead_letter=orders.dead
-  jmsish create amqp://localhost topic://prices
+  jmsish create amqp://localhost topic://price-changes
   jmsish create amqp://localhost exchange://news type=fanout alternate=amq.topic
 
 Exchange types: direct, topic, fanout, headers.

@@ -215,10 +215,10 @@ def test_other_event_types_are_acknowledged(shop, broker):
     dead = broker.declare_queue("mail.dead")
     shop.write(OTHER_TYPES)
     with shop.run(), jmsish.JMSTemplate(broker.url) as jms:
-        shop.wait_for_log("is listening on topic://events")
-        jms.send("topic://events", json={"id": 1}, type="order.shipped")
-        jms.send("topic://events", b"\xff")
-        jms.send("topic://events", json={"id": 3}, type="order.billed")
+        shop.wait_for_log("is listening on topic://order-events")
+        jms.send("topic://order-events", json={"id": 1}, type="order.shipped")
+        jms.send("topic://order-events", b"\xff")
+        jms.send("topic://order-events", json={"id": 3}, type="order.billed")
         shop.wait_for_log("receipt for 3")
     assert shop.log.count("receipt for") == 1
     assert dead.depth == 0
