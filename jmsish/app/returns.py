@@ -21,6 +21,7 @@ from contextlib import suppress
 from jmsish.app.history import History, count_returns_together, count_spare_returns
 from jmsish.app.routing import Dispatcher
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.vendors.rabbitmq.returns import count_clean_returns, counted_release
 from jmsish.codec import DecodeError
@@ -29,7 +30,6 @@ from jmsish.codec.message.sections import bare_offset
 from jmsish.codec.states import RELEASED, Modified
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, OperationTimeoutError
-from jmsish.message import decode_message
 from jmsish.types import Int, Symbol
 
 _SOLE_RETURN = Symbol("x-opt-jmsish-alone")  # its value is the number of the return to which it applies
@@ -56,11 +56,7 @@ def hash_bare_message(delivery: Delivery) -> int:
 
 def is_grouped(consumer: ClientConsumer, delivery: Delivery) -> bool:
     """Return whether an unread message has a group."""
-    try:
-        received, _ = consumer.reader.read(delivery.payload)
-        return decode_message(received)._read_group() is not None
-    except (DecodeError, JMSError):
-        return False
+    return read_group(consumer, delivery) is not None
 
 
 class ReturnedMessages:

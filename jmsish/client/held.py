@@ -12,7 +12,10 @@ from collections.abc import Callable, Sequence
 
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.redelivery import is_taken_back
+from jmsish.codec import DecodeError
 from jmsish.engine.delivery import Delivery
+from jmsish.errors import JMSError
+from jmsish.message import decode_message
 
 
 class HeldDeliveries:
@@ -98,3 +101,12 @@ class HeldDeliveries:
             self._on_loss()
         self._consumer.count_presettled([each for each in deliveries if not self.holds(each)])
         self.mark_unread(deliveries)
+
+
+def read_group(consumer: ClientConsumer, delivery: Delivery) -> str | None:
+    """Return the `JMSXGroupID` of an unread message, or None if the message has none or cannot be decoded."""
+    try:
+        received, _ = consumer.reader.read(delivery.payload)
+        return decode_message(received)._read_group()
+    except (DecodeError, JMSError):
+        return None

@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from typing import NamedTuple, TypeVar
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.held import HeldDeliveries
+from jmsish.client.held import HeldDeliveries, read_group
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.prefetch import ByteBudget
 from jmsish.client.vendors.rabbitmq.returns import has_returns
@@ -63,7 +63,8 @@ class SharedConsumer:
         self._budget = ByteBudget(consumer.session.connection.options.prefetch_bytes, 0)
         self._receiver_count = 0
         self._unfinished: list[Delivery] = []
-        """What the receivers that have left still had in hand."""
+        """The deliveries that receivers have given up, until they are released."""
+        self._releases_early = False
         self._idle: deque[Future[Delivery | None]] = deque()
         self._handed_back: deque[Delivery] = deque()
         self._draining: Future[None] | None = None
@@ -103,17 +104,57 @@ class SharedConsumer:
         self._receiver_count += 1
         return True
 
-    def leave(self, unfinished: Sequence[Delivery]) -> list[Delivery] | None:
-        """Remove a receiver, and close. The last one gets all deliveries to release, which keeps their order."""
+    def leave(self, unfinished: Sequence[Delivery]) -> bool:
+        """Remove a receiver, and close. Return True for the last receiver, which must release `take_unfinished`."""
         self.close()
-        self._unfinished += unfinished
+        self.give_up(unfinished)
         self._receiver_count -= 1
-        return None if self._receiver_count else [*self._unfinished, *self._take_waiting()]
+        return not self._receiver_count
+
+    def give_up(self, deliveries: Sequence[Delivery]) -> None:
+        """Take over deliveries that will not be finished. Their groups do not go on in this consumer."""
+        self._unfinished += deliveries
+        self._release_unneeded()
+
+    def take_unfinished(self) -> list[Delivery]:
+        """After `close`, remove and return what no receiver will finish. Releasing all at once keeps the order."""
+        given_up = [*self._unfinished, *self._handed_back]
+        self._unfinished.clear()
+        self._handed_back.clear()
+        for delivery in given_up:
+            self._group_of.pop(delivery, None)
+        return [*given_up, *self._take_waiting()]
 
     def close(self) -> None:
         """Stop handing out messages. Those that receivers have can still be acknowledged."""
         self._consumer.begin_close()
         self.replenish()
+
+    def release_early(self) -> Procedure[None]:
+        """Close and withdraw the credit. From then on, release messages without waiting for the last receiver."""
+        self.close()
+        yield from self._drain_alone(self._withdraw_credit())
+        self._releases_early = True
+        self._release_unneeded()
+
+    def _withdraw_credit(self) -> Procedure[None]:
+        consumer = self._consumer
+        if consumer.failure is None:
+            yield from consumer.drain_once(consumer.session.connection.close_deadline())
+
+    def _release_unneeded(self) -> None:
+        """After `release_early`, release every message that no receiver has, unless its group is still busy here."""
+        consumer = self._consumer
+        if not self._releases_early or consumer.failure is not None or consumer.link is not self._link:
+            return
+        self._held.release(self.take_unfinished())
+        # If this process dies, a message that it had released could overtake the unfinished one of the same group.
+        busy_groups = set(self._group_of.values())
+        kept = [each for each in consumer.buffer if busy_groups and read_group(consumer, each) in busy_groups]
+        for delivery in kept:
+            consumer.buffer.remove(delivery)
+        consumer.session.deliveries.return_to_broker([consumer])
+        consumer.buffer += kept
 
     # Receiving
 
@@ -180,12 +221,14 @@ class SharedConsumer:
             self._finish(delivery)
         if has_news := bool(self._idle and (self._ready or self._latest is not None)):
             self.replenish()
-        return has_news
+        self._release_unneeded()
+        return has_news or self._releases_early
 
     def hand_back(self, delivery: Delivery) -> None:
         """Give an unfinished delivery to the next receiver, ahead of all others. Its group goes on waiting."""
         self._handed_back.append(delivery)
         self.replenish()
+        self._release_unneeded()
 
     def take_back(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
         """Run `steps` with `given_back` and the waiting messages unread again. End the waits of the idle receivers."""

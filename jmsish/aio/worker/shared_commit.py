@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextvars import copy_context
 from dataclasses import dataclass
 from time import time_ns
@@ -44,9 +44,10 @@ class SharedCommitReceiver(SharedReceiver):
     def reclaim(self, delivery: Delivery) -> Job | None:
         return self.commits.handed_back.pop(delivery, None)
 
-    async def _close_consumer(self, unfinished: Sequence[Delivery]) -> bool:
+    async def _close_consumer(self) -> bool:
         """Commit what has finished, and raise the error that has ended the transactions, if any."""
-        has_responded = await super()._close_consumer([*await self.commits.close(), *unfinished])
+        await self.commits.close()
+        has_responded = await super()._close_consumer()
         if self.commits.error is not None:
             raise self.commits.error
         return has_responded

@@ -27,6 +27,7 @@ from jmsish.aio.worker.client import (
 )
 from jmsish.aio.worker.committer import create_blocked_error, drop_unwanted
 from jmsish.aio.worker.receiver import SharedReceiver, Unconfirmed
+from jmsish.aio.worker.task_pool import TaskPool
 from jmsish.app.commit_queue import PATIENCE_SECONDS, CommitQueue, Ticket
 from jmsish.app.context import OutgoingMessage
 from jmsish.app.job import Job
@@ -36,7 +37,6 @@ from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, OperationTimeoutError, TransactionRolledBackError
 
 _MAX_PRODUCERS = 1024
-_BACKLOG_SECONDS = 0.01  # how long a committed message waits for a slow observer of another before it gets a task
 
 
 class HandOver(Ticket):
@@ -85,15 +85,12 @@ class SharedTransaction:
         self._client = client
         self._receiver = receiver
         self._controller = receiver.transaction
-        self._concurrency = concurrency
         self._timeout = timeout
         self._producers = CachingSession(receiver.session, min(MAX_CACHED_PRODUCERS * concurrency, _MAX_PRODUCERS))
         self._wakeup = Event()
         self._is_closing = False
         self._crowded: deque[Event] = deque()  # of the units that wait for room
-        self._committed: deque[HandOver] = deque()  # those whose follow-up has not begun
-        self._finishers: list[Task] = []
-        self._unfinished: list[Delivery] = []
+        self._follow_ups = TaskPool(self._follow_up, concurrency, "jmsish shared commit follow-up")
         self._task = Task(self._run, f"jmsish {dispatcher.default_listener.name} commit")
 
     def add(self, ticket: HandOver) -> bool:
@@ -108,12 +105,21 @@ class SharedTransaction:
             self._wakeup.set()
         return is_added
 
-    async def close(self) -> list[Delivery]:
-        """Commit what has been added, and return the messages that must go back to the broker."""
-        self._is_closing = True
+    def list_jobs(self) -> list[Job]:
+        """Return the unfinished messages that no unit has in hand."""
+        handed_back = [job for job in list(self.handed_back.values()) if self._receiver.held.holds(job.delivery)]
+        return list(dict.fromkeys([ticket.job for ticket in self.queue.tickets] + handed_back))
+
+    async def stop(self) -> None:
+        """Limit the waits for full queues, and let other processes have the messages that no unit will handle."""
+        self.queue.is_stopping = True
+        await self._receiver.release_early()
+
+    async def close(self) -> None:
+        """Commit what has been added. The consumer takes over the messages that cannot be committed."""
+        self._is_closing = self.queue.is_stopping = True
         self._wakeup.set()
         await self._task.join()
-        return [*self._unfinished, *self.handed_back]
 
     async def _run(self) -> None:
         queue = self.queue
@@ -121,22 +127,19 @@ class SharedTransaction:
             while self.error is None:
                 wakeup = self._wakeup = Event()
                 is_last = self._is_closing  # read first, so that nothing can be added behind the last batch
-                if self._committed:
-                    await self._add_finishers()
                 if batch := queue.take(monotonic()):
                     await self._commit(batch)
-                elif is_last and queue.retry_at == math.inf and not self._committed:
+                elif queue.retry_at != math.inf:
+                    await wakeup.wait(max(queue.retry_at - monotonic(), 0))
+                elif is_last:
                     break
                 else:
-                    seconds = min(queue.retry_at - monotonic(), _BACKLOG_SECONDS if self._committed else math.inf)
-                    await wakeup.wait(None if seconds == math.inf else max(seconds, 0))
+                    await wakeup.wait()
         except BaseException as error:
             self._fail(error)
         queue.close()
         self._abandon([ticket for ticket in queue.tickets if not ticket.job.is_committed])
-        await self._follow_up()
-        for finisher in self._finishers:
-            await finisher.join()
+        await self._follow_ups.close()
 
     def _fail(self, error: BaseException) -> None:
         self.error = self.error or error
@@ -147,6 +150,7 @@ class SharedTransaction:
 
     async def _commit(self, offered: list[HandOver]) -> None:
         self._controller.presettles = False  # only its outcome shows which send has been refused
+        started_at = monotonic()
         patience = self.queue.choose_patience(offered)
         pending: _Pending = []
         failures: _Failures = {}
@@ -154,7 +158,7 @@ class SharedTransaction:
         for ticket in offered:
             if self._may_send(ticket):
                 batch.append(ticket)
-                await self._send(ticket, pending, failures)
+                await self._send(ticket, patience, pending, failures)
         if not batch:
             return
         if not failures:
@@ -168,7 +172,7 @@ class SharedTransaction:
             return
         [(ticket, (send, error))] = failures.items()
         if isinstance(error, OperationTimeoutError):
-            self.queue.on_stall(send.destination, patience, monotonic())
+            self.queue.on_stall(ticket, send.destination, started_at, monotonic())
             self._postpone(ticket, send)
         else:
             self._blame(ticket, error)
@@ -179,18 +183,18 @@ class SharedTransaction:
             self._abandon([ticket])
             return False
         for send in ticket.job.unsent:
-            if self._producers.lacks_credit(send.destination) or self.queue.is_stalled(send.destination, monotonic()):
+            if self._producers.lacks_credit(send.destination) or self.queue.must_wait(ticket, send.destination):
                 self._postpone(ticket, send)
                 return False
         return True
 
-    async def _send(self, ticket: HandOver, pending: _Pending, failures: _Failures) -> None:
+    async def _send(self, ticket: HandOver, patience: float, pending: _Pending, failures: _Failures) -> None:
         for index, send in enumerate(tuple(ticket.job.unsent)):
             try:
                 if index and self._producers.lacks_credit(send.destination):  # the earlier ones may be on their way
                     await wait_until_read(self._receiver.session, self._timeout)
                 producer = await self._producers.producer(send.destination)
-                limit_wait_for_credit(producer, PATIENCE_SECONDS)
+                limit_wait_for_credit(producer, min(patience, PATIENCE_SECONDS))
                 if ticket.variables is None:
                     outcome = await start_send(producer, send)
                 else:
@@ -282,7 +286,7 @@ class SharedTransaction:
         self._release([ticket])
 
     def _abandon(self, tickets: Sequence[HandOver]) -> None:
-        self._unfinished += [ticket.job.delivery for ticket in tickets]
+        self._receiver.give_up([ticket.job.delivery for ticket in tickets])
         self._release(tickets)
 
     def _release(self, tickets: Sequence[HandOver]) -> None:
@@ -300,24 +304,12 @@ class SharedTransaction:
         self.queue.on_commit(batch)
         for ticket in batch:
             ticket.job.record_commit(is_confirmed=True)
-        self._committed += [ticket for ticket in batch if ticket.has_follow_up]
+        await self._follow_ups.submit([ticket for ticket in batch if ticket.has_follow_up])
         await self._finish([ticket for ticket in batch if not ticket.has_follow_up])
         await self._producers.trim()
 
-    async def _add_finishers(self) -> None:
-        """Start a task for each reply, since that waits for the broker, and double those that have not kept up."""
-        self._finishers = [each for each in self._finishers if not each.done()]
-        replies = sum(ticket.job.reply is not None for ticket in self._committed.copy())
-        for _ in range(min(max(replies, len(self._finishers), 1), self._concurrency - len(self._finishers))):
-            try:
-                self._finishers.append(Task(self._follow_up, "jmsish shared commit follow-up"))
-            except RuntimeError:  # without a thread, the next commit waits
-                return await self._follow_up()
-
-    async def _follow_up(self) -> None:
-        with suppress(IndexError):
-            while True:
-                await self._finish([self._committed.popleft()])
+    async def _follow_up(self, ticket: HandOver) -> None:
+        await self._finish([ticket])
 
     async def _finish(self, tickets: Sequence[HandOver]) -> None:
         try:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -54,7 +54,7 @@ class UnitSupervisor:
         self.preparation_lock = Semaphore(1)
         self.units: list[Unit] = []
         self._tasks: list[Task] = []
-        self._checks: list[Task] = []
+        self._background: list[Task] = []
         self._has_checked_sessions = False
         self._troubles = {dispatcher: Troubles() for dispatcher in dispatchers}
         locks: dict[Source, Semaphore] = {}
@@ -105,7 +105,7 @@ class UnitSupervisor:
         """Return until when the worker has nothing to do, or None if it has. With asyncio, call this on the loop."""
         # A unit can wake one that has been read already, so only two equal readings show that all were idle at once.
         first, second = ([unit.read_idle() for unit in self.units if not unit.is_surplus] for _ in range(2))
-        is_busy = self.stopping.is_set() or not all(check.done() for check in self._checks)
+        is_busy = self.stopping.is_set() or not all(task.done() for task in self._background)
         if is_busy or None in first or first != second or has_output(self.connection):
             return None
         return Idle(min(idle.until for idle in filter(None, first)), first)
@@ -173,13 +173,16 @@ class UnitSupervisor:
         # Unless the client declares queues, the look-up takes a session of its own.
         if is_unread and (client.declares or self.sender.has_spare_sessions):
             check = partial(warn_of_stranded_retries, client, dispatcher.default_listener)
-            with suppress(RuntimeError):
-                self._checks.append(Task(check, "jmsish retry queue check"))
+            self._start_optional(check, "jmsish retry queue check")
 
     # Running
 
     def _start(self, unit: Unit) -> None:
         self._tasks.append(Task(partial(self._run_unit, unit), unit.name))
+
+    def _start_optional(self, function: Callable[[], Awaitable[None]], name: str) -> None:
+        with suppress(RuntimeError):  # the process is out of threads
+            self._background.append(Task(function, name))
 
     async def _run(self) -> None:
         try:
@@ -196,6 +199,9 @@ class UnitSupervisor:
                 await self.connection.close()
             for unit in self.units:
                 unit.interrupt()
+            for subscriber in self._subscribers:
+                if subscriber.has_shared_commit:
+                    self._start_optional(subscriber.stop, "jmsish shared commit stop")
             await self._join()
         finally:
             self.stopping.set()
@@ -204,8 +210,8 @@ class UnitSupervisor:
             if any(unit.close_timed_out for unit in self.units):  # the broker has had its close_timeout
                 await close_without_waiting(self.connection)
             await self.connection.close()
-            for check in self._checks:
-                await check.join()
+            for task in self._background:
+                await task.join()
 
     async def _join(self) -> None:
         report_at = monotonic()

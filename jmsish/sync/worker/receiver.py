@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from time import time_ns
 from typing import Any
 
@@ -332,15 +333,26 @@ class SharedReceiver(Receiver):
 
     def hand_back(self, delivery: Delivery) -> None:
         self._driver.call(self._shared.hand_back, delivery)
+        self._driver.flush_soon()
+
+    def give_up(self, deliveries: Sequence[Delivery]) -> None:
+        self._driver.call(self._shared.give_up, deliveries)
+        self._driver.flush_soon()
+
+    def release_early(self) -> None:
+        """Stop receiving, and give back the messages that no unit will handle, now and as more become known."""
+        with suppress(JMSError):  # the last unit's close then returns them
+            self._driver.run(self._shared.release_early())
+            self._driver.flush()
 
     def forget_taken_back(self, deliveries: Sequence[Delivery]) -> None:
         """Return the unread and waiting messages, which must not pass those that the broker has taken back."""
         self._take_back(deliveries, self._release_unread())
 
     def close(self, unfinished: Sequence[Delivery]) -> bool:
-        returned = self._driver.call(self._shared.leave, unfinished)
+        is_last = self._driver.call(self._shared.leave, unfinished)
         self._driver.flush()  # the last acknowledgements
-        return returned is None or self._close_consumer(returned)
+        return not is_last or self._close_consumer()
 
-    def _close_consumer(self, unfinished: Sequence[Delivery]) -> bool:
-        return super().close(unfinished)
+    def _close_consumer(self) -> bool:
+        return super().close(self._driver.call(self._shared.take_unfinished))

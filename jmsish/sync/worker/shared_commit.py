@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextvars import copy_context
 from dataclasses import dataclass
 from time import time_ns
@@ -45,9 +45,10 @@ class SharedCommitReceiver(SharedReceiver):
     def reclaim(self, delivery: Delivery) -> Job | None:
         return self.commits.handed_back.pop(delivery, None)
 
-    def _close_consumer(self, unfinished: Sequence[Delivery]) -> bool:
+    def _close_consumer(self) -> bool:
         """Commit what has finished, and raise the error that has ended the transactions, if any."""
-        has_responded = super()._close_consumer([*self.commits.close(), *unfinished])
+        self.commits.close()
+        has_responded = super()._close_consumer()
         if self.commits.error is not None:
             raise self.commits.error
         return has_responded

@@ -35,9 +35,9 @@ from jmsish.sync.worker.client import (
 )
 from jmsish.sync.worker.committer import create_blocked_error, drop_unwanted
 from jmsish.sync.worker.receiver import SharedReceiver, Unconfirmed
+from jmsish.sync.worker.task_pool import TaskPool
 
 _MAX_PRODUCERS = 1024
-_BACKLOG_SECONDS = 0.01  # how long a committed message waits for a slow observer of another before it gets a task
 
 
 class HandOver(Ticket):
@@ -86,15 +86,12 @@ class SharedTransaction:
         self._client = client
         self._receiver = receiver
         self._controller = receiver.transaction
-        self._concurrency = concurrency
         self._timeout = timeout
         self._producers = CachingSession(receiver.session, min(MAX_CACHED_PRODUCERS * concurrency, _MAX_PRODUCERS))
         self._wakeup = Event()
         self._is_closing = False
         self._crowded: deque[Event] = deque()  # of the units that wait for room
-        self._committed: deque[HandOver] = deque()  # those whose follow-up has not begun
-        self._finishers: list[Task] = []
-        self._unfinished: list[Delivery] = []
+        self._follow_ups = TaskPool(self._follow_up, concurrency, "jmsish shared commit follow-up")
         self._task = Task(self._run, f"jmsish {dispatcher.default_listener.name} commit")
 
     def add(self, ticket: HandOver) -> bool:
@@ -109,12 +106,21 @@ class SharedTransaction:
             self._wakeup.set()
         return is_added
 
-    def close(self) -> list[Delivery]:
-        """Commit what has been added, and return the messages that must go back to the broker."""
-        self._is_closing = True
+    def list_jobs(self) -> list[Job]:
+        """Return the unfinished messages that no unit has in hand."""
+        handed_back = [job for job in list(self.handed_back.values()) if self._receiver.held.holds(job.delivery)]
+        return list(dict.fromkeys([ticket.job for ticket in self.queue.tickets] + handed_back))
+
+    def stop(self) -> None:
+        """Limit the waits for full queues, and let other processes have the messages that no unit will handle."""
+        self.queue.is_stopping = True
+        self._receiver.release_early()
+
+    def close(self) -> None:
+        """Commit what has been added. The consumer takes over the messages that cannot be committed."""
+        self._is_closing = self.queue.is_stopping = True
         self._wakeup.set()
         self._task.join()
-        return [*self._unfinished, *self.handed_back]
 
     def _run(self) -> None:
         queue = self.queue
@@ -122,22 +128,19 @@ class SharedTransaction:
             while self.error is None:
                 wakeup = self._wakeup = Event()
                 is_last = self._is_closing  # read first, so that nothing can be added behind the last batch
-                if self._committed:
-                    self._add_finishers()
                 if batch := queue.take(monotonic()):
                     self._commit(batch)
-                elif is_last and queue.retry_at == math.inf and not self._committed:
+                elif queue.retry_at != math.inf:
+                    wakeup.wait(max(queue.retry_at - monotonic(), 0))
+                elif is_last:
                     break
                 else:
-                    seconds = min(queue.retry_at - monotonic(), _BACKLOG_SECONDS if self._committed else math.inf)
-                    wakeup.wait(None if seconds == math.inf else max(seconds, 0))
+                    wakeup.wait()
         except BaseException as error:
             self._fail(error)
         queue.close()
         self._abandon([ticket for ticket in queue.tickets if not ticket.job.is_committed])
-        self._follow_up()
-        for finisher in self._finishers:
-            finisher.join()
+        self._follow_ups.close()
 
     def _fail(self, error: BaseException) -> None:
         self.error = self.error or error
@@ -148,6 +151,7 @@ class SharedTransaction:
 
     def _commit(self, offered: list[HandOver]) -> None:
         self._controller.presettles = False  # only its outcome shows which send has been refused
+        started_at = monotonic()
         patience = self.queue.choose_patience(offered)
         pending: _Pending = []
         failures: _Failures = {}
@@ -155,7 +159,7 @@ class SharedTransaction:
         for ticket in offered:
             if self._may_send(ticket):
                 batch.append(ticket)
-                self._send(ticket, pending, failures)
+                self._send(ticket, patience, pending, failures)
         if not batch:
             return
         if not failures:
@@ -169,7 +173,7 @@ class SharedTransaction:
             return
         [(ticket, (send, error))] = failures.items()
         if isinstance(error, OperationTimeoutError):
-            self.queue.on_stall(send.destination, patience, monotonic())
+            self.queue.on_stall(ticket, send.destination, started_at, monotonic())
             self._postpone(ticket, send)
         else:
             self._blame(ticket, error)
@@ -180,18 +184,18 @@ class SharedTransaction:
             self._abandon([ticket])
             return False
         for send in ticket.job.unsent:
-            if self._producers.lacks_credit(send.destination) or self.queue.is_stalled(send.destination, monotonic()):
+            if self._producers.lacks_credit(send.destination) or self.queue.must_wait(ticket, send.destination):
                 self._postpone(ticket, send)
                 return False
         return True
 
-    def _send(self, ticket: HandOver, pending: _Pending, failures: _Failures) -> None:
+    def _send(self, ticket: HandOver, patience: float, pending: _Pending, failures: _Failures) -> None:
         for index, send in enumerate(tuple(ticket.job.unsent)):
             try:
                 if index and self._producers.lacks_credit(send.destination):  # the earlier ones may be on their way
                     wait_until_read(self._receiver.session, self._timeout)
                 producer = self._producers.producer(send.destination)
-                limit_wait_for_credit(producer, PATIENCE_SECONDS)
+                limit_wait_for_credit(producer, min(patience, PATIENCE_SECONDS))
                 if ticket.variables is None:
                     outcome = start_send(producer, send)
                 else:
@@ -283,7 +287,7 @@ class SharedTransaction:
         self._release([ticket])
 
     def _abandon(self, tickets: Sequence[HandOver]) -> None:
-        self._unfinished += [ticket.job.delivery for ticket in tickets]
+        self._receiver.give_up([ticket.job.delivery for ticket in tickets])
         self._release(tickets)
 
     def _release(self, tickets: Sequence[HandOver]) -> None:
@@ -301,24 +305,12 @@ class SharedTransaction:
         self.queue.on_commit(batch)
         for ticket in batch:
             ticket.job.record_commit(is_confirmed=True)
-        self._committed += [ticket for ticket in batch if ticket.has_follow_up]
+        self._follow_ups.submit([ticket for ticket in batch if ticket.has_follow_up])
         self._finish([ticket for ticket in batch if not ticket.has_follow_up])
         self._producers.trim()
 
-    def _add_finishers(self) -> None:
-        """Start a task for each reply, since that waits for the broker, and double those that have not kept up."""
-        self._finishers = [each for each in self._finishers if not each.done()]
-        replies = sum(ticket.job.reply is not None for ticket in self._committed.copy())
-        for _ in range(min(max(replies, len(self._finishers), 1), self._concurrency - len(self._finishers))):
-            try:
-                self._finishers.append(Task(self._follow_up, "jmsish shared commit follow-up"))
-            except RuntimeError:  # without a thread, the next commit waits
-                return self._follow_up()
-
-    def _follow_up(self) -> None:
-        with suppress(IndexError):
-            while True:
-                self._finish([self._committed.popleft()])
+    def _follow_up(self, ticket: HandOver) -> None:
+        self._finish([ticket])
 
     def _finish(self, tickets: Sequence[HandOver]) -> None:
         try:

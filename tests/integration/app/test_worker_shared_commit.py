@@ -10,12 +10,14 @@ import pytest
 
 import jmsish
 import jmsish.testing
+from jmsish.app.commit_queue import CommitQueue
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.relay import UP, Relay
 from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.shared_commit_scenarios import (
     UNITS,
     SharedCommitScenarios,
+    begin_stop,
     fill_up,
     forward,
     hold_commits,
@@ -208,3 +210,91 @@ def test_harness_waits_for_the_commit_and_advances_through_backoffs():
         assert len(harness.sent("out")) == worker.health.processed == 29
         harness.advance(60, raise_errors=False)
         assert sorted((each.body for each in harness.sent("out")), key=int) == numbers(30)
+
+
+@contextmanager
+def open_slow_target(site):
+    """Make the target a bounded queue. Yield a function that takes one message from it, or returns None."""
+    site.target = site.broker.declare_queue("bounded", max_messages=2, overflow="block").name
+    with jmsish.connect(site.url, prefetch=0) as connection:
+        consumer = connection.create_session().create_consumer(site.target)
+        yield lambda timeout=TIMEOUT: (message := consumer.receive(timeout)) and message.body
+
+
+@pytest.mark.slow
+def test_message_that_has_paused_waits_in_line_for_a_target_that_is_read_slowly(site, app):
+    worker, arrived = app.Worker(site.url), []
+
+    def pause_once(body, context):
+        if body == "9" and calls[body] == 1:
+            raise jmsish.DependencyDown
+
+    with open_slow_target(site) as read:
+        calls = forward(site, worker, pause_once, concurrency=3, max_pause=0.001)
+        site.send(*numbers(40))
+        with worker:
+            while len(arrived) + worker.health.dead_lettered < 40:
+                # Credit is scarce only once the listener has as many messages in line as it may.
+                left = 40 - len(arrived) - 2 - worker.health.dead_lettered
+                wait_for(lambda left=left: worker.health.listeners[0].in_flight >= min(left, 6) or not worker.health)
+                arrived.append(read())
+    assert (sorted(arrived, key=int), worker.health.dead_lettered) == (numbers(40), 0)
+
+
+@pytest.mark.slow
+def test_stop_does_not_wait_for_a_target_that_is_read_slowly(site, app, monkeypatch):
+    worker, arrived = app.Worker(site.url, timeout=1), []
+    with open_slow_target(site) as read:
+        forward(site, worker, concurrency=20)
+        batches = hold_commits(monkeypatch, lambda tickets: len(tickets) == 60)
+        site.send(*numbers(100))
+        with worker:
+            wait_for(lambda: batches)
+            begin_stop(worker)
+            # The next service takes a message four times in each timeout, so the queue is never blocked.
+            while not worker._supervisor.task.done():
+                arrived.append(read(0.1))
+                time.sleep(0.25)
+        arrived += iter(lambda: read(0), None)
+    left = take_bodies(site.url, "in", 100 - worker.health.processed)
+    assert sorted(filter(None, arrived + left), key=int) == numbers(100) and worker.health.processed < 40
+
+
+@pytest.mark.slow
+def test_short_probe_ends_a_stall(app, monkeypatch):
+    monkeypatch.setattr("jmsish.app.commit_queue._REST_FACTOR", 1e6)  # no long probe is ever due
+    monkeypatch.setattr(CommitQueue, "on_stall", record_calls(CommitQueue.on_stall, stalls := []))
+    with open_site() as site:
+        site.broker.declare_exchange("gate", type="fanout").bind(site.broker.declare_queue("behind").name)
+        worker = app.Worker(site.url, timeout=2 * TIMEOUT)
+        forward(site, worker, send_also("gate/key", numbers(5)))
+        with worker:
+            with site.broker.freeze("gate", max_hold=TIMEOUT):
+                site.send(*numbers(5))
+                wait_for(lambda: stalls)
+            assert sorted(take_bodies(site.url, "behind", 5)) == numbers(5)
+
+
+def record_calls(function, calls):
+    def call(*arguments):
+        function(*arguments)
+        calls.append(arguments)
+
+    return call
+
+
+def test_observers_keep_their_threads(site):
+    worker, threads, observed = jmsish.Worker(site.url), set(), threading.Semaphore(0)
+    forward(site, worker, concurrency=3)
+
+    @worker.observer
+    def observe(context, error):
+        threads.add(threading.current_thread())
+        observed.release()
+
+    with worker, jmsish.JMSTemplate(site.url) as jms:
+        for body in numbers(12):
+            jms.send(site.source, body)
+            assert observed.acquire(timeout=TIMEOUT)
+            wait_for(lambda: not worker.health.listeners[0].in_flight)
+    assert len(threads) <= 3 and not any(thread.is_alive() for thread in threads)

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -74,6 +74,20 @@ def send_also(destination, bodies):
     return act
 
 
+def begin_stop(worker):
+    with suppress(jmsish.OperationTimeoutError):
+        worker.stop(timeout=0)
+
+
+@contextmanager
+def stopping_at_exit(may_end):
+    """Let the slow handlers end, even if the test fails."""
+    try:
+        yield
+    finally:
+        may_end.set()
+
+
 class SharedCommitScenarios:
     def test_units_go_on_before_their_commit_but_only_by_three_messages(self, site, app, monkeypatch):
         worker, is_open, observed = app.Worker(site.url), threading.Event(), []
@@ -103,6 +117,64 @@ class SharedCommitScenarios:
         left = take(site.url, site.source, 50 - 3 * UNITS)
         assert Counter(take_bodies(site.url, site.target, 3 * UNITS)) == Counter(observed) == calls
         assert worker.health.processed == 3 * UNITS and {each.delivery_count for each in left} == {1}
+
+    @pytest.mark.parametrize("busy_units", [1, UNITS])
+    def test_stopping_listener_leaves_other_messages_to_its_successor(self, site, app, busy_units):
+        old, new, may_end = app.Worker(site.url), app.Worker(site.url), threading.Event()
+        slow = [f"slow{number}" for number in range(busy_units)]
+
+        def wait_if_slow(body, context):
+            if body in slow:
+                may_end.wait(2 * TIMEOUT)
+
+        old_calls = forward(site, old, wait_if_slow)
+        attempts = []
+        forward(site, new, lambda body, context: attempts.append(context.attempt))
+        with old, stopping_at_exit(may_end):
+            site.send(*slow)
+            wait_for(lambda: len(old_calls) == busy_units)
+            site.send(*numbers(20))  # with every unit busy, some of these are read ahead
+            begin_stop(old)
+            site.send(*numbers(40)[20:])
+            with new:
+                assert sorted(take_bodies(site.url, site.target, 40), key=int) == numbers(40)
+        assert sorted(take_bodies(site.url, site.target, busy_units)) == slow and set(attempts) == {1}
+
+    def test_stopping_listener_gives_back_a_message_that_waits_for_its_retry(self, site, app):
+        old, new, may_end = app.Worker(site.url), app.Worker(site.url), threading.Event()
+
+        def act(body, context):
+            if body == "failing":
+                raise KeyError(body)
+            may_end.wait(2 * TIMEOUT)
+
+        calls = forward(site, old, act, backoff=TIMEOUT, max_backoff=TIMEOUT)
+        forward(site, new)
+        with old, stopping_at_exit(may_end):
+            site.send("slow", "failing")
+            wait_for(lambda: calls["slow"] and old.health.retried)
+            begin_stop(old)
+            with new:
+                assert take_bodies(site.url, site.target) == ["failing"]
+        assert take_bodies(site.url, site.target) == ["slow"]
+
+    def test_stopping_listener_keeps_only_what_waits_for_a_running_message_of_its_group(self, site, app):
+        worker, may_end = app.Worker(site.url), threading.Event()
+
+        def wait(body, context):
+            may_end.wait(2 * TIMEOUT)
+
+        calls = forward(site, worker, wait, concurrency=2)
+        with worker, stopping_at_exit(may_end), jmsish.JMSTemplate(site.url) as jms:
+            site.send("a1", "a2", "a3", group="a")
+            site.send("b1", group="b")
+            site.send("c1", group="c")
+            wait_for(lambda: len(calls) == 2 and jms.queue_info(site.source).acquired == 5)
+            begin_stop(worker)
+            wait_for(lambda: jms.queue_info(site.source).acquired == 4)
+        left = take(site.url, site.source, 3)
+        assert sorted((each.body for each in left), key=lambda body: body[0]) == ["a2", "a3", "c1"]
+        assert sorted(calls) == ["a1", "b1"] and {each.delivery_count for each in left} == {1}
 
     def test_next_message_of_a_group_waits_for_the_commit_and_the_observers(self, site, app):
         worker, events = app.Worker(site.url), []

@@ -1,3 +1,4 @@
+import itertools
 import math
 from types import SimpleNamespace
 
@@ -89,17 +90,66 @@ def test_third_delivery_goes_alone_since_another_process_may_have_had_it_refused
     assert [queue.take(0) for _ in range(3)] == [third[:1], second, third[1:]]
 
 
-def test_paused_message_is_not_postponed(queue):
-    assert not queue.postpone(*add(queue, pauses=1), OUT, 0)
+def test_timeout_does_not_start_again_during_a_stop(queue):
+    [ticket] = add(queue)
+    assert queue.take(0) == [ticket] and queue.postpone(ticket, OUT, 0)
+    queue.is_stopping = True
+    queue.on_commit(add(queue))
+    assert not queue.postpone(ticket, OUT, 10)
 
 
-def test_stalled_destination_rests_and_then_gets_more_patience(queue):
-    alone, pair = add(queue), add(queue, 2)
-    waits = []
-    for _ in range(7):
-        waits.append(queue.choose_patience(alone))
-        queue.on_stall(OUT, waits[-1], 0)
-    assert waits == [0.6, 1.2, 2.4, 4.8, 9.6, 10, 10] and queue.choose_patience(pair) == 0.6
-    assert queue.is_stalled(OUT, 79) and not queue.is_stalled(OUT, 80) and not queue.is_stalled(Queue("other"), 0)
-    queue.on_commit(pair)
-    assert queue.choose_patience(alone) == 0.6 and not queue.is_stalled(OUT, 0)
+def test_paused_message_waits_in_line_like_any_other(queue):
+    assert queue.postpone(*add(queue, pauses=1), OUT, 0)
+
+
+def test_newcomer_never_takes_the_credit_of_a_postponed_message(queue):
+    first, second = add(queue, 2)
+    queue.take(0)
+    assert queue.postpone(second, OUT, 0) and queue.postpone(first, OUT, 0)
+    new = add(queue)
+    assert queue.take(0) == [first, second, *new]
+
+
+def run_stalled(queue, seconds, short_probe_cost=0.1):
+    """Play a destination that confirms nothing. Return the start, the length and the ticket of each try."""
+    now, tries = 0.0, []
+    while now < seconds:
+        batch = queue.take(now)
+        for ticket in batch:
+            if not queue.must_wait(ticket, OUT):
+                patience = queue.choose_patience([ticket])
+                tries.append((now, patience, ticket))
+                started_at, now = now, now + max(patience, short_probe_cost)
+                queue.on_stall(ticket, OUT, started_at, now)
+            ticket.blocked_at = None
+            assert queue.postpone(ticket, OUT, now)
+        now = now if batch else now + 0.1
+    return tries
+
+
+def test_long_probes_double_and_take_turns_among_the_messages(queue):
+    first, second = add(queue, 2)
+    long_probes = [(patience, ticket) for _, patience, ticket in run_stalled(queue, 300) if patience > 0.1]
+    assert [patience for patience, _ in long_probes] == [0.6, 1.2, 2.4, 4.8, 9.6, 10, 10]
+    assert [ticket for _, ticket in long_probes[:4]] == [first, first, second, first]
+
+
+def test_end_of_a_long_stall_is_noticed_within_about_a_second(queue):
+    add(queue, 3)
+    tries = run_stalled(queue, 300)
+    assert max(later[0] - earlier[0] - earlier[1] for earlier, later in itertools.pairwise(tries)) < 1.3
+
+
+@pytest.mark.parametrize("short_probe_cost", [0.1, 0.5])
+def test_probes_leave_most_of_the_time_to_other_messages(queue, short_probe_cost):
+    add(queue, 3)
+    assert sum(max(patience, short_probe_cost) for _, patience, _ in run_stalled(queue, 300, short_probe_cost)) < 75
+
+
+def test_commit_ends_the_stall_of_its_own_destination_only(queue):
+    [ticket] = add(queue)
+    queue.on_stall(ticket, OUT, 0, 0.6)
+    queue.on_commit(add(queue, target=Queue("other")))
+    assert queue.must_wait(ticket, OUT) and not queue.must_wait(ticket, Queue("other"))
+    queue.on_commit(add(queue))
+    assert not queue.must_wait(ticket, OUT)
