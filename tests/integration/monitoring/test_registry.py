@@ -59,6 +59,14 @@ def test_collectors_of_a_scrape_share_one_thread_that_ends_with_it(add_gauge):
         wait_for(lambda: not any(thread.is_alive() for thread in threads))
 
 
+def test_failed_collector_fails_the_scrape_with_its_own_error(add_gauge):
+    from jmsish.monitoring.registry import collect_registry
+
+    add_gauge("broken", lambda: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        collect_registry()
+
+
 def test_next_scrape_waits_for_a_collector_that_is_still_running_and_takes_a_new_thread():
     from jmsish.monitoring.collector_runner import CollectorRunner
 
