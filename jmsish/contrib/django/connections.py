@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections import Counter
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from django.db import Error, close_old_connections, connections, reset_queries
 from django.db.backends.signals import connection_created
 from django.dispatch import receiver
 
+from jmsish._util.harness import harnesses
 from jmsish.app.context import ListenerContext
 from jmsish.app.policy import DependencyDown
 from jmsish.contrib.claim import PartlyCommitted
@@ -23,6 +25,8 @@ from jmsish.contrib.database_errors import (
     find_refusal,
     iterate_causes,
 )
+
+_log = logging.getLogger("jmsish.app")
 
 # The number of connections to each database that the current attempt has had.
 _opened: ContextVar[Counter[str] | None] = ContextVar("jmsish_django_opened", default=None)
@@ -41,21 +45,50 @@ class _ConnectionCloser:
                 each.close()
 
 
-def manage_connections(context: ListenerContext, call_next: Callable[[], object]) -> object:
-    """Close stale connections around a handler, and pause the worker if a database is down."""
-    _close_with_thread()
-    reset_queries()
-    close_old_connections()
-    try:
-        return call_with_blame(call_next)
-    finally:
+class ConnectionManager:
+    """The middleware and the observer of one worker."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._reported: set[str] = set()
+
+    def manage_connections(self, context: ListenerContext, call_next: Callable[[], object]) -> object:
+        """Close stale connections around a handler, and pause the worker if a database is down."""
+        _close_with_thread()
+        reset_queries()
+        close_old_connections()
+        try:
+            return call_with_blame(call_next)
+        finally:
+            self._close_after_message()
+
+    def release_connections(self, context: ListenerContext, error: Exception | None) -> None:
+        """Close what the project's observers have opened or broken, since they run outside the middleware."""
+        _close_with_thread()
+        self._close_after_message()
+
+    def _close_after_message(self) -> None:
+        for each in connections.all(initialized_only=True):
+            # A test's settings say nothing about production, and the test may assert that nothing is logged.
+            if each.connection is not None and _connects_each_time(each) and not harnesses:
+                self._warn_of_reconnects(each.alias)
         close_old_connections()
 
+    def _warn_of_reconnects(self, alias: str) -> None:
+        with self._lock:
+            is_new = alias not in self._reported
+            self._reported.add(alias)
+        if is_new:
+            text = "each message opens a new database connection, which is slow: set CONN_MAX_AGE in DATABASES[%r]"
+            _log.warning(text, alias)
 
-def release_connections(context: ListenerContext, error: Exception | None) -> None:
-    """Close what the project's observers have opened or broken, since they run outside the middleware."""
-    _close_with_thread()
-    close_old_connections()
+
+def _connects_each_time(connection: Any) -> bool:
+    """Return whether Django closes a connection to a server after each message, with no pool to take it back."""
+    settings = connection.settings_dict
+    # Third-party backends with a pool, such as dj_db_conn_pool, need CONN_MAX_AGE=0 as Django's own pool does.
+    has_pool = settings["OPTIONS"].get("pool") or "pool" in settings["ENGINE"]
+    return bool(settings["CONN_MAX_AGE"] == 0 and connection.vendor != "sqlite" and not has_pool)
 
 
 def _close_with_thread() -> None:

@@ -11,7 +11,7 @@ from django.utils.module_loading import import_string, module_has_submodule
 from jmsish import Listeners, Worker
 from jmsish.app.middleware import is_async
 from jmsish.contrib.django.conf import blame_key, read_settings
-from jmsish.contrib.django.connections import manage_connections, release_connections
+from jmsish.contrib.django.connections import ConnectionManager
 from jmsish.sync.concurrency import check_code
 
 
@@ -45,7 +45,8 @@ def create_empty_worker(**options: Any) -> Worker:
     """Create a worker from the ``JMSISH`` setting, without listeners."""
     settings = read_settings()
     worker = Worker(settings.url, **{"client_id": settings.client_id, **settings.options, **options})
-    worker.middleware(manage_connections)  # outermost, so that the project's middleware can use the database
+    manager = ConnectionManager()
+    worker.middleware(manager.manage_connections)  # outermost, so that the project's middleware can use the database
     with blame_key("MIDDLEWARE"):
         for each in settings.middleware:
             function = _resolve(each)
@@ -55,7 +56,7 @@ def create_empty_worker(**options: Any) -> Worker:
         for each in settings.observers:
             worker.observer(_resolve(each))
     if settings.observers:
-        worker.observer(release_connections)
+        worker.observer(manager.release_connections)
     return worker
 
 

@@ -23,6 +23,7 @@ from tests.support.scenarios.outbox.tenant_scenarios import TenantScenarios
 from tests.support.scenarios.outbox.transaction_scenarios import PostgreSQLTransactionScenarios
 
 QUICK_IN_DJANGO = (
+    "connection_for_each_message",
     "test_rows_keep_their_order_across_batches",
     "test_relay_has_its_own_settings_whatever_it_inherits",
     "(test_connection_that_falls_silent_after_a_write_leaves_no_lock and rows)",

@@ -15,6 +15,7 @@ from jmsish.contrib.django import create_worker, outbox, template
 from jmsish.contrib.django.models import InboxRecord, OutboxMessage
 from jmsish.contrib.django.sql import ConnectionSQL
 from jmsish.monitoring import MonitoringServer
+from jmsish.testing import Harness
 from tests.support.app import take, take_bodies, wait_for
 from tests.support.monitoring import scrape
 from tests.support.outbox.django_settings import URL
@@ -320,6 +321,55 @@ def test_commit_on_the_driver_inside_an_outer_transaction_is_dead_lettered_and_c
     assert (run_until(create(commits=True), 1).dead_lettered, project.effects) == (1, ["a"])
     publish(broker, "orders", *take(broker.url, "orders.dead"))
     assert (run_until(create(commits=False), 1).processed, project.effects) == (1, ["a", "a"])
+
+
+def count_orders_in_handler(message):
+    Order.objects.count()
+
+
+def leave_the_database_alone(message):
+    pass
+
+
+@pytest.mark.parametrize(
+    ("max_age", "has_pool", "handler", "is_slow"),
+    [
+        (0, False, count_orders_in_handler, connection.vendor != "sqlite"),
+        (0, False, leave_the_database_alone, False),
+        (0, True, count_orders_in_handler, False),
+        (600, False, count_orders_in_handler, False),
+        (None, False, count_orders_in_handler, False),
+    ],
+)
+def test_connection_for_each_message_is_logged_once(
+    project, broker, monkeypatch, caplog, max_age, has_pool, handler, is_slow
+):
+    if has_pool and (not ON_POSTGRESQL or django.VERSION < (5, 1)):
+        pytest.skip("Django has no pool")
+    connection.close()
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", max_age)
+    if has_pool:
+        monkeypatch.setitem(connection.settings_dict["OPTIONS"], "pool", True)
+    worker = project.worker(broker.url)
+    worker.listener("orders", concurrency=2)(handler)
+    publish(broker, "orders", *"abcd")
+    try:
+        run_until(worker, 4)
+    finally:
+        if has_pool:
+            connection.close_pool()
+    assert caplog.text.count("set CONN_MAX_AGE in DATABASES['default']") == is_slow
+
+
+def test_connection_for_each_message_is_not_logged_in_the_harness(project, monkeypatch, caplog):
+    monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
+    with Harness() as harness:
+        worker = project.worker(harness.url)
+        worker.listener("orders")(count_orders_in_handler)
+        with worker:
+            harness.send("orders", "a")
+            harness.wait_until_idle()
+    assert (worker.health.processed, "CONN_MAX_AGE" in caplog.text) == (1, False)
 
 
 if ON_POSTGRESQL:
