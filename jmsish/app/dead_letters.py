@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import traceback
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 from jmsish._api.arguments import AbsoluteExpiry, OriginalIdentity
@@ -14,6 +15,7 @@ from jmsish.app.context import ListenerContext, OutgoingMessage, SendOptions
 from jmsish.app.handlers import create_reply
 from jmsish.app.policy import Decision, Detail, error_text, error_type
 from jmsish.app.routing import Listener
+from jmsish.client.vendor import Vendor
 from jmsish.codec.message.forwarding import EncodedMessage, copy_for_forwarding, encode_smallest_copy
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message, TextMessage
@@ -31,13 +33,27 @@ class Retry(NamedTuple):
     expiration: int
 
 
-def default_dead_letter_queue(source: Destination, subscription: str | None) -> Queue:
+def default_dead_letter_queue(source: Destination, subscription: str | None, vendor: Vendor | None = None) -> Queue:
+    """Return the queue ``NAME.dead``. Without a vendor, ``name_dead_letter_queue`` has to complete the name later."""
     # On Artemis, ADDRESS::QUEUE.dead would compete with the source queue for the address's messages. On Service Bus,
     # TOPIC/Subscriptions/NAME.dead would be a subscription, which takes no sends.
-    name = subscription or re.split("(?i)/subscriptions/", source.name.rpartition("::")[2])[-1]
-    if set(name) & set("*#>,?"):
-        raise ValueError(f"cannot derive a dead-letter queue from the pattern {name!r}: pass dead_letter=")
-    return Queue(f"{name}.dead")
+    path = source.name.rpartition("::")[2]
+    names = [subscription or re.split("(?i)/subscriptions/", path)[-1]]
+    if not subscription and vendor is not None and not vendor.has_subscription_paths:
+        # Here, billing/subscriptions/renewed is an ordinary name. Azure's own spelling is shortened on every broker.
+        names.insert(0, path.rpartition("/Subscriptions/")[2])
+    for name in names:
+        if not set(name) & set("*#>,?"):
+            return Queue(f"{name}.dead")
+    raise ValueError(f"cannot derive a dead-letter queue from the pattern {names[-1]!r}: pass dead_letter=")
+
+
+def name_dead_letter_queue(listener: Listener, vendor: Vendor) -> None:
+    """Give a listener without ``dead_letter=`` the default for its broker, which is unknown until it has connected."""
+    settings = listener.settings
+    if settings.has_default_dead_letter:
+        queue = default_dead_letter_queue(settings.source.destination, settings.source.subscription, vendor)
+        listener.settings = replace(settings, dead_letter=queue)
 
 
 def create_dead_letter(message: Message, listener: Listener, decision: Decision, attempts: int) -> OutgoingMessage:

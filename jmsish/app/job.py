@@ -379,7 +379,7 @@ class Job:
         if not vendor_of(self._connection.profile).discards_unheard:
             return [letter._replace(destination=MandatoryTopic(letter.destination.name))]
         try:
-            queue = default_dead_letter_queue(source.destination, source.subscription)
+            queue = default_dead_letter_queue(source.destination, source.subscription, self._connection.vendor)
         except ValueError:  # the source is a pattern
             queue = Queue(f"{letter.destination.name}.dead")
         self.backup = create()._replace(destination=queue)

@@ -117,6 +117,7 @@ class Listeners:
         if callable(middleware):
             raise TypeError("middleware must be a list of functions, as in middleware=[audit]")
         source = to_destination(destination)
+        has_default_dead_letter = dead_letter is None
         if dead_letter is None:
             dead_letter = default_dead_letter_queue(source, subscription)
         settings = ListenerSettings(
@@ -137,6 +138,7 @@ class Listeners:
             time_limit=None if time_limit is None else to_positive_seconds(time_limit, "time_limit"),
             reply_errors=bool(reply_errors),
             middleware=tuple(map(check_middleware, middleware)),
+            has_default_dead_letter=has_default_dead_letter,
         )
         self._check_source(settings.source)
 

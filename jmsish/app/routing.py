@@ -94,6 +94,7 @@ class ListenerSettings:
     time_limit: float | None
     reply_errors: bool
     middleware: tuple[Middleware, ...]
+    has_default_dead_letter: bool = False
 
     def __post_init__(self) -> None:
         destination = self.source.destination

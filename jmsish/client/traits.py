@@ -34,6 +34,8 @@ class Traits:
     """Returns whether the response to an attach announces a detach with the reason."""
     check_source: Callable[[Destination], None] = lambda destination: None
     """Raises `UnsupportedFeatureError` for a destination that the client cannot consume from."""
+    has_subscription_paths: bool = False
+    """A queue's name of the form ``TOPIC/subscriptions/NAME``, in any letter case, is a subscription."""
     refusal_hint: Callable[[AmqpError], str] = lambda error: ""
     """Returns advice to append to the error for a refused consumer."""
     takes_topic_capability: bool = True

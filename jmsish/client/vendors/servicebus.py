@@ -111,6 +111,7 @@ class PeekLock(Requeue):
 VENDOR = Vendor(
     redelivery=PeekLock,
     check_source=check_source,
+    has_subscription_paths=True,
     refusal_hint=session_hint,
     transaction_scope=lambda: TransactionScope().add,
     needs_data_body=True,

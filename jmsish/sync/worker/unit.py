@@ -27,6 +27,7 @@ from jmsish._util.time import monotonic
 from jmsish.app.batching import BatchSizer
 from jmsish.app.clock import Clock, Idle
 from jmsish.app.context import ListenerContext
+from jmsish.app.dead_letters import name_dead_letter_queue
 from jmsish.app.health import UnitState
 from jmsish.app.history import FIRST_DELIVERY
 from jmsish.app.isolation import Isolation
@@ -564,6 +565,7 @@ class Unit:
                     delays = [delay for listener in listeners for delay in listener.policy.requeue_delays]
                     self._committer.check_requeue(queue, delays)
                 for listener in listeners:  # in advance, because RabbitMQ can lose a queue in its first second
+                    name_dead_letter_queue(listener, client.vendor)
                     client.declare(methodcaller("prepare_target", listener.settings.dead_letter))
                 if self._receiver.held.has_locks:  # Service Bus users expect its built-in dead-letter queue to be used
                     for target in dict.fromkeys(listener.settings.dead_letter for listener in listeners):

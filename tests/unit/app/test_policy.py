@@ -16,6 +16,7 @@ from jmsish.app.policy import (
     TimeLimitExceeded,
     classify_send,
 )
+from jmsish.client.vendor import Vendor
 
 ERROR = KeyError("sofa")
 
@@ -87,6 +88,10 @@ def test_jitter_only_lengthens_the_delay():
 def test_dead_letter_queue_of_a_service_bus_subscription_is_a_queue():
     for name in ("orders/Subscriptions/mail", "orders/subscriptions/mail"):
         assert default_dead_letter_queue(jmsish.Queue(name), None) == jmsish.Queue("mail.dead")
+
+
+def test_dead_letter_queue_leaves_out_a_pattern_before_a_subscription_path():
+    assert default_dead_letter_queue(jmsish.Queue("*/subscriptions/mail"), None, Vendor()) == jmsish.Queue("mail.dead")
 
 
 def test_backoff_keeps_growing_while_the_dead_letter_is_refused():
