@@ -7,6 +7,7 @@ import threading
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
+from jmsish._util.time import monotonic
 from jmsish.aio.session_guard import current_task
 
 
@@ -44,6 +45,8 @@ class OwnCallers:
         self._callers: set[Caller | None] = {find_caller()}
         self._blocked_thread: threading.Thread | None = None
         self.is_waiting = False
+        self.wait_started = 0.0
+        """The real time at which the test last called ``wait_until_idle`` or ``advance``."""
         self.function_name: str | None = None
         """The qualified name of a pytest test, whose task may receive before it has called the harness."""
 
@@ -59,6 +62,7 @@ class OwnCallers:
         self.add_current()
         self._callers.add(Caller(threading.current_thread(), None))  # a fixture may have run outside the event loop
         self._blocked_thread = threading.current_thread() if is_blocking else None
+        self.wait_started = monotonic()
 
     def can_wait_for(self, caller: Caller) -> bool:
         """Return whether a caller is the application's, and can go on while the test waits."""

@@ -3,11 +3,13 @@
 A consumer that belongs to another live thread or task than the test's is in one of three states:
 
     working   It has a message that it has not committed, acknowledged or returned, and has not asked for the next.
-    expected  It holds nothing, but a loop would now receive again, as when the next message has already arrived.
+    expected  A loop would now receive again, as when the next message has already arrived, or it has gathered a batch
+              until a poll came back empty.
     idle      Anything else.
 
 The harness waits for a working consumer until its timeout. It waits only briefly for an expected one, because that may
 not be a loop at all: the thread of a pool, for example, stays alive after it has received one message for the test.
+Likewise, a loop may be working on its batch, or may be waiting for more messages that the test has yet to send.
 """
 
 from __future__ import annotations
@@ -38,13 +40,17 @@ if TYPE_CHECKING:
 _AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE)
 _MAX_INTERRUPTIONS = 2
 _POLL_SECONDS = 0.005
+_FILL_SECONDS = 0.25  # a loop that still polls so long after its last message is waiting to fill its batch
 
 
 class _Watch:
     """Who uses one consumer, and what for. It takes no lock: a change during a reading shows in the next one."""
 
-    def __init__(self, connection: Connection, core: ClientConsumer, test: OwnCallers) -> None:
+    def __init__(
+        self, connection: Connection, core: ClientConsumer, test: OwnCallers, early_acknowledgers: dict[Caller, str]
+    ) -> None:
         self._test = test
+        self._early_acknowledgers = early_acknowledgers
         self.connection = weakref.ref(connection)  # a connection that the application drops must still close
         self.core = core
         self.queue: str | None = None
@@ -55,24 +61,46 @@ class _Watch:
         self.expected: tuple[object, float] | None = None
         """The ``position`` at which the consumer became expected, and the real time."""
         self._receives = 0
+        self._asked_time = 0.0
+        """The real time at which the latest receive began."""
+        self._gathered_time = 0.0
+        """The real time of the first receive after the latest message."""
+        self._is_gathering = False
+        """Whether the latest receive is a poll that directly follows a message."""
         self._assign(find_caller())
 
     def _assign(self, asker: Caller) -> None:
         context = current_context.get()
         is_in_handler = context is not None and not context._closed  # its worker is busy until it returns
-        self._callers = () if is_in_handler else (find_caller(), asker)
+        caller = find_caller()
+        # asyncio.to_thread copies the context of the task that has looked up the method. Other threads have their own.
+        is_delegated = caller.task is None and asker.task is not None and last_receiver.get() == asker
+        self._callers = () if is_in_handler else (asker, caller) if is_delegated else (caller, asker)
         self._asked_at = self.position
-        last_receiver.set(asker)
+        last_receiver.set(caller if caller.task is None else asker)  # a thread that receives twice runs a loop
 
     @contextmanager
-    def receiving(self, asker: Caller) -> Iterator[None]:
-        """Enclose a receive. ``asker`` gets its message, if the present task exists only to make this call."""
+    def receiving(self, asker: Caller, is_poll: bool) -> Iterator[None]:
+        """Enclose a receive. ``asker`` gets its message, if the present task or thread only makes this call for it."""
+        if self._receives and find_caller() in self._callers:  # receive(0) calls receive_no_wait
+            yield
+            return
         self._receives += 1
+        self._asked_time = monotonic()
+        if follows_message := self.position != self._asked_at:
+            self._gathered_time = self._asked_time
+        self._is_gathering = is_poll and follows_message
         self._assign(asker)
         try:
             yield
         finally:
             self._receives -= 1
+
+    def on_result(self, result: object, asker: Caller) -> None:
+        """Note a message that was acknowledged on receipt, unless it is for a worker's handler, or a reply."""
+        mode = self.core.session.mode
+        if result is not None and mode in _AUTOMATIC_MODES and self._callers and not self.core.destination.is_temporary:
+            self._early_acknowledgers.setdefault(asker, f"the {self.core.label}, in the mode {mode.name},")
 
     @property
     def caller(self) -> Caller | None:
@@ -107,12 +135,24 @@ class _Watch:
             return is_usable and bool(core.buffer or (has_message and core.waiter is None))
         return has_message and self.holds_message and core.session.mode not in _AUTOMATIC_MODES
 
+    @property
+    def _may_work_on_batch(self) -> bool:
+        """Whether the consumer has gathered messages, and shows no sign of waiting for more."""
+        if self.core.waiter is not None:
+            return False
+        if self.core.session.mode in _AUTOMATIC_MODES:  # only the next receive shows that such a batch is done
+            return self._is_gathering
+        is_filling = self._asked_time > max(self._gathered_time + _FILL_SECONDS, self._test.wait_started)
+        return self.holds_message and not is_filling
+
     def has_reason_to_receive(self, count_available: Callable[[str | None], int]) -> bool:
         core, link = self.core, self.core.link
         if link is None or core.closing or not core.session.connection.started:
             return False
         # A message that was acknowledged on receipt has no other end than the next receive.
         if core.session.mode in _AUTOMATIC_MODES and self.position != self._asked_at and not self._receives:
+            return True
+        if self._may_work_on_batch:
             return True
         # Without prefetch, the next message waits at the broker.
         return bool(core.buffer) or (not link.credit and count_available(self.queue) > 0)
@@ -135,16 +175,21 @@ class _WatchedReceive:
             return method
         last_receiver.set(asker)
 
+        def is_poll(arguments: Sequence[Any], keywords: dict[str, Any]) -> bool:
+            return self._name == "receive_no_wait" or 0 in (*arguments, *keywords.values())  # a timeout of 0
+
         def receive(*arguments: Any, **keywords: Any) -> Any:
-            with consumer._watch.receiving(asker):
+            with consumer._watch.receiving(asker, is_poll(arguments, keywords)):
                 result = method(*arguments, **keywords)
+                consumer._watch.on_result(result, asker)
             if consumer._watch.must_pause:
                 time.sleep(_POLL_SECONDS)
             return result
 
         async def receive_async(*arguments: Any, **keywords: Any) -> Any:
-            with consumer._watch.receiving(asker):
+            with consumer._watch.receiving(asker, is_poll(arguments, keywords)):
                 result = await method(*arguments, **keywords)
+                consumer._watch.on_result(result, asker)
             if consumer._watch.must_pause:
                 await asyncio.sleep(_POLL_SECONDS)
             return result
@@ -167,6 +212,9 @@ class Consumers:
         self._record = record
         self._is_of_worker = is_of_worker
         self._watches: dict[_Watch, None] = {}
+        self._early_acknowledgers: dict[Caller, str] = {}
+        """Who has received a message in an automatic mode, and a description of that consumer."""
+        record.find_early_acknowledgement = self._find_early_acknowledgement
 
     def follow(self, connection: Connection) -> None:
         """Have a new connection create consumers that report here. Other connections keep the plain classes."""
@@ -180,7 +228,7 @@ class Consumers:
 
     def _create_consumer(self, consumer_class: type[Any], session: Any, core: ClientConsumer) -> object:
         consumer = consumer_class(session, core)
-        watch = consumer._watch = _Watch(session._connection, core, self.test)
+        watch = consumer._watch = _Watch(session._connection, core, self.test, self._early_acknowledgers)
         watch.queue = self._broker._call(partial(self._find_queue, watch))
         self._record.has_own_consumers |= not core.destination.is_temporary
         self._watches[watch] = None
@@ -233,6 +281,12 @@ class Consumers:
         if watch.core.destination.is_temporary:  # such as a template's reply queue, which ends with its connection
             return False
         return watch.core.listening or ((caller := watch.caller) is not None and caller not in self.test)
+
+    def _find_early_acknowledgement(self) -> str | None:
+        # This is decided only at the end, because a task can receive before it shows that it is the test's.
+        return next(
+            (text for caller, text in self._early_acknowledgers.copy().items() if caller not in self.test), None
+        )
 
     # For waits
 

@@ -38,6 +38,8 @@ class Record:
         self.affects_sessions = sessions
         self.has_own_consumers = False
         self.has_injected = False
+        self.find_early_acknowledgement: Callable[[], str | None] = lambda: None
+        """Describes a consumer of the application that has acknowledged a message on receipt, if there is one."""
         self.timeline = Timeline(clock)
         self.sent: list[tuple[list[Destination], bytes]] = []
         """The names under which each accepted message can be found, and the message."""
@@ -50,6 +52,15 @@ class Record:
         self._jobs: WeakValueDictionary[int, Job] = WeakValueDictionary()  # by the identity of their messages
         self._lost_commits: set[object] = set()
 
+    @property
+    def is_commit_fault(self) -> bool:
+        return self.fault in ("before_commit", "after_commit")
+
+    @property
+    def has_lost_commit(self) -> bool:
+        """Whether one of the two commit faults has happened."""
+        return self.is_commit_fault and self.has_injected
+
     def take_error(self) -> BaseException | None:
         """Return the first new error, and forget the others, which are usually its consequences."""
         errors = [self.errors.popleft() for _ in range(len(self.errors))]
@@ -57,9 +68,15 @@ class Record:
 
     def explain_missing_fault(self) -> str | None:
         """Return why the fault never happened, or None if it did."""
-        if self.fault == "none" or self.has_injected:
+        # Such a loop carries on with its work after a fault, so the run says nothing about a failure in that work.
+        if self.is_commit_fault and self.affects_sessions and (consumer := self.find_early_acknowledgement()):
+            reason = (
+                f"{consumer} acknowledges each message before its work, so an exception in the work would lose the "
+                "message; use a transacted session, or the mode CLIENT, and commit or acknowledge after the work"
+            )
+        elif self.fault == "none" or self.has_injected:
             return None
-        if self.fault == "duplicate":
+        elif self.fault == "duplicate":
             reason = "no message from send(), from a started template or from a relay reached a queue"
         elif self.affects_sessions:
             reason = "no worker finished a message, and no consumer outside the test's own thread or task did"
@@ -72,7 +89,8 @@ class Record:
     def render(self) -> str:
         if self.fault == "none":
             return self.timeline.render()
-        return f"Fault {self.fault}: {_EXPLANATIONS[self.fault]}.\n{self.timeline.render()}"
+        remark = " The harness causes these losses, which the log reports as real ones." if self.has_lost_commit else ""
+        return f"Fault {self.fault}: {_EXPLANATIONS[self.fault]}.{remark}\n{self.timeline.render()}"
 
     def before_database_commit(self, context: ListenerContext, key: str) -> None:
         """Lose the first commit of each message that one of this harness's workers handles under the inbox."""

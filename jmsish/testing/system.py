@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import math
 import os
+import re
 from collections.abc import Generator, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
@@ -67,6 +68,7 @@ It yields an error for the caller to raise, since a generator would replace a ha
 _ROUNDING_SECONDS = 1e-5
 _RECONNECT_SPEEDUP = 50
 _PATIENCE_SECONDS = 3.0  # for a consumer that is expected to receive again
+_COMMIT_FAULT_FACTOR = 5  # of a timeout: each commit fault reconnects a worker, and repeats the work on all it holds
 
 
 class RelayLoop(Protocol):
@@ -142,10 +144,12 @@ class System:
         self.clock.subscribe(self)
         harnesses[self._peer] = self
         add_reporter(self)
+        self.debugger.start()
         return self
 
     def __exit__(self, *exc_info: object) -> None:
         del harnesses[self._peer]
+        self.debugger.stop()
         self.clock.unsubscribe(self)
         self._loop_clocks.close()
         with ExitStack() as stack:
@@ -281,8 +285,8 @@ class System:
         def read_elapsed() -> float:
             elapsed = monotonic() - started
             if timeout is not None and elapsed >= timeout and not self.debugger.is_active:
-                state = describe_state(self.broker._driver, self.broker._broker)
-                raise OperationTimeoutError(f"the harness did not become idle within {timeout:g} s{state}")
+                if not self.record.has_lost_commit or elapsed >= timeout * _COMMIT_FAULT_FACTOR:
+                    raise OperationTimeoutError(self._describe_timeout(timeout))
             return elapsed
 
         # A thread that never receives again must not make the wait time out.
@@ -298,6 +302,19 @@ class System:
                     timers = [*(each.until for each in readings), *(check.result() for check in checks.values())]
                     return min((timer for timer in timers if timer > self.clock()), default=math.inf)
             yield read_elapsed()
+
+    def _describe_timeout(self, timeout: float) -> str:
+        text = f"the harness did not become idle within {timeout:g} s"
+        state = describe_state(self.broker._driver, self.broker._broker)
+        if self.record.has_lost_commit:
+            fault = f"the injected fault {self.record.fault}"
+            text += f", nor within the {timeout * _COMMIT_FAULT_FACTOR:g} s that it allows under {fault}"
+            if self.broker.is_running:  # a worker cannot tell the fault from an outage, and describes it as one
+                loss = (
+                    f"connection to {re.escape(self._peer)} (failed: .* without an AMQP close|was ended by the broker)"
+                )
+                state = re.sub(f"waiting: cannot consume from .*{loss}", f"reconnecting after {fault}", state)
+        return text + state
 
     def _list_relays(self) -> list[RelayLoop]:
         """Return the relays that can send."""

@@ -9,7 +9,7 @@ import pytest
 import jmsish
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT
-from tests.support.docs.pages import run_python
+from tests.support.docs.pages import PYTEST, run_python
 
 STOPPED_SECONDS = 0.02
 
@@ -61,10 +61,63 @@ def test_wait_still_gives_up_on_a_thread_that_never_receives_again(monkeypatch):
         assert "stops waiting" in harness._system.record.timeline.render()
 
 
+def test_disabled_breakpoint_keeps_the_limit(monkeypatch):
+    monkeypatch.setenv("PYTHONBREAKPOINT", "0")
+    worker, passed, released = jmsish.Worker(), threading.Event(), threading.Event()
+
+    @worker.listener("orders")
+    def handle(message):
+        breakpoint()  # noqa: T100
+        passed.set()
+        released.wait(TIMEOUT)
+
+    with Harness() as harness:
+        harness.start(worker)
+        harness.send("orders", "a")
+        passed.wait(TIMEOUT)
+        with pytest.raises(jmsish.OperationTimeoutError):
+            harness.wait_until_idle(timeout=0)
+        released.set()
+
+
+def test_previous_hook_is_called_directly_from_the_breakpoints_frame(monkeypatch):
+    def prompt(*arguments, **keywords):
+        return sys._getframe(1).f_code.co_filename, arguments, keywords  # noqa: TID251 (as pdb does)
+
+    monkeypatch.setattr(sys, "breakpointhook", prompt)
+    with Harness():
+        assert breakpoint(1, header="a") == (__file__, (1,), {"header": "a"})  # noqa: T100
+
+
+def test_hook_is_restored_in_whichever_order_harnesses_end():
+    original = sys.breakpointhook
+    first, second = Harness().__enter__(), Harness().__enter__()
+    for harness in first, second:
+        harness.__exit__(None, None, None)
+    assert sys.breakpointhook is original
+
+
+def test_hook_that_the_test_installs_stays(monkeypatch):
+    monkeypatch.setattr(sys, "breakpointhook", sys.breakpointhook)
+    with Harness():
+        sys.breakpointhook = print
+    assert sys.breakpointhook is print
+
+
 @pytest.mark.slow
-def test_pdb_in_a_handler_stops_the_limit_of_its_own_harness_only():
+def test_harness_adds_no_audit_hook():
     program = """
-import io, pdb, threading, time, jmsish
+import sys, jmsish.testing
+
+sys.addaudithook(lambda event, arguments: event == "sys.addaudithook" and print(event))
+with jmsish.testing.Harness():
+    pass
+"""
+    assert run_python("-c", program).stdout == ""
+
+
+PROMPT = """
+import io, pdb, sys, threading, time, jmsish
 
 class Keyboard(io.StringIO):
     def readline(self):
@@ -73,13 +126,32 @@ class Keyboard(io.StringIO):
         return "continue"
 
 worker, prompted = jmsish.Worker(), threading.Event()
-worker.listener("orders")(lambda message: pdb.Pdb(stdin=Keyboard(), stdout=io.StringIO(), nosigint=True).set_trace())
-with jmsish.testing.Harness() as harness:
-    harness.start(worker)
-    harness.send("orders", "a")
-    prompted.wait()
-    harness.wait_until_idle(timeout=0)
-with jmsish.testing.Harness() as harness:
-    print(worker.health.processed, harness._system.debugger.is_active)
+
+@worker.listener("orders")
+def handle(message):
+    sys.stdin = Keyboard()
+    {}
+    return None
+
+def test_prompt():
+    with jmsish.testing.Harness() as harness:
+        harness.start(worker)
+        harness.send("orders", "a")
+        prompted.wait()
+        harness.wait_until_idle(timeout=0)
+    with jmsish.testing.Harness() as harness:
+        assert worker.health.processed == 1 and not harness._system.debugger.is_active
+
+if __name__ == "__main__":
+    test_prompt()
 """
-    assert run_python("-c", program).stdout.split() == ["1", "False"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "runner, call", [((), "breakpoint()"), ((*PYTEST, "-s"), "breakpoint()"), ((*PYTEST, "-s"), "pdb.set_trace()")]
+)
+def test_pdb_in_a_handler_stops_the_limit_of_its_own_harness_only(tmp_path, monkeypatch, runner, call):
+    monkeypatch.delenv("PYTHONBREAKPOINT", raising=False)
+    (tmp_path / "test_prompt.py").write_text(PROMPT.format(call))
+    assert ")handle()" in run_python(*runner, "test_prompt.py", cwd=tmp_path).stdout

@@ -1,6 +1,7 @@
 """The harness's faults, and `cut`."""
 
 import asyncio
+import threading
 from collections import Counter
 from importlib.util import find_spec
 
@@ -10,6 +11,7 @@ from sqlalchemy import text
 import jmsish
 from jmsish.broker.emulation.products import EMULATIONS
 from jmsish.testing import AsyncHarness, Harness, RouterNetwork, cut
+from tests.support.app import TIMEOUT
 
 CUTS = ["before_commit", "after_commit"]
 FAULTS = ["none", *CUTS, "duplicate"]
@@ -249,6 +251,56 @@ def test_cut_puts_the_next_commit_in_doubt(at, url_form, profile, is_tcp, engine
             if url.startswith("failover"):
                 session.create_producer("invoices").send("the cut happens once")
                 session.commit()
+
+
+@pytest.mark.parametrize(
+    "fault, has_happened, limit",
+    [*((fault, True, 50) for fault in CUTS), ("before_commit", False, 10), ("duplicate", True, 10), (None, True, 10)],
+)
+def test_wait_has_more_time_once_a_commit_fault_has_happened(api, monkeypatch, fault, has_happened, limit):
+    worker, released, readings = api.Worker(), threading.Event(), []
+
+    @worker.listener("orders")
+    def handle(body: str):
+        if body == "slow":
+            released.wait(TIMEOUT)
+
+    def read_seconds():
+        readings.append(len(readings))
+        return readings[-1]
+
+    with api.Harness(fault=fault) as harness:
+        harness.start(worker)
+        if has_happened:
+            harness.send("orders", "quick")
+            harness.wait_until_idle()
+        harness.send("orders", "slow")
+        with monkeypatch.context() as patch, pytest.raises(jmsish.OperationTimeoutError, match=f" {limit} s"):
+            patch.setattr("jmsish.testing.system.monotonic", read_seconds)
+            harness.wait_until_idle()
+        released.set()
+        harness.wait_until_idle()
+    assert readings[-1] == limit
+
+
+@pytest.mark.parametrize("fault", CUTS)
+def test_timeout_does_not_present_the_fault_as_an_outage(api, monkeypatch, fault):
+    reconnecting = threading.Event()
+
+    def stay_disconnected(clock, seconds, is_first):
+        reconnecting.set()
+        return TIMEOUT
+
+    monkeypatch.setattr("jmsish.testing.system._TimerClock.to_reconnect_delay", stay_disconnected)
+    with api.Harness(fault=fault) as harness:
+        harness.start(forward(api.Worker(), []))
+        harness.send("orders", "a")
+        reconnecting.wait(TIMEOUT)
+        with pytest.raises(jmsish.OperationTimeoutError) as raised:
+            harness.wait_until_idle(timeout=0)
+    assert f"a worker is reconnecting after the injected fault {fault}" in str(raised.value)
+    assert "cannot consume" not in str(raised.value)
+    assert "The harness causes these losses" in harness._system.record.render()
 
 
 @pytest.mark.slow

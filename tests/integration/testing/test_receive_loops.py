@@ -4,17 +4,18 @@ import asyncio
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from unittest import mock
 
 import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
-from jmsish.testing import AsyncHarness, Harness
+from jmsish.testing import AsyncHarness, Harness, VirtualClock
 from tests.support.app import TIMEOUT
 
 IN_DOUBT = (jmsish.TransactionInDoubtError, jmsish.TransactionRolledBackError)
+EARLY = "never happened: the consumer of queue://orders.* before its work, so an exception in the work would lose"
 WORK_SECONDS = 0.005  # much longer than a wait that misses the work
 
 
@@ -148,6 +149,122 @@ def test_held_message_is_work_until_the_consumer_waits_for_the_next(mode):
             harness.wait_until_idle()
 
 
+@pytest.mark.parametrize("mode", [AcknowledgeMode.TRANSACTED, AcknowledgeMode.CLIENT, AcknowledgeMode.AUTO])
+@pytest.mark.parametrize("method, arguments", [("receive_no_wait", ()), ("receive", (0,))])
+def test_batch_is_work_after_its_empty_poll(mode, method, arguments):
+    written = []
+
+    def write_batches(ready, stopping):
+        while not stopping.is_set():
+            if first := consumer.receive(0.01):
+                batch = [first]
+                while message := getattr(consumer, method)(*arguments):
+                    batch.append(message)
+                ready.set()
+                time.sleep(4 * WORK_SECONDS)
+                written.extend(message.body for message in batch)
+                finish(session, batch[-1])
+
+    with Harness() as harness, jmsish.connect(harness.url) as connection:
+        send_and_wait(harness, "abc")
+        session = connection.create_session(acknowledge_mode=mode)
+        consumer = session.create_consumer("orders")
+        with in_thread(write_batches):
+            harness.wait_until_idle(timeout=TIMEOUT)
+            assert written == list("abc")
+    assert "stops waiting" not in harness._system.record.render()
+
+
+def test_batch_of_a_task_is_work_after_its_empty_poll():
+    async def write_batch(url):
+        async with jmsish.aio.connect(url) as connection:
+            session = await connection.create_session(transacted=True)
+            consumer, producer = await session.create_consumer("orders"), await session.create_producer("batches")
+            batch = (await consumer.receive()).body
+            while message := await consumer.receive_no_wait():
+                batch += message.body
+            await asyncio.sleep(4 * WORK_SECONDS)
+            await producer.send(batch)
+            await session.commit()
+
+    async def scenario():
+        async with AsyncHarness() as harness:
+            for body in "abc":
+                await harness.send("orders", body)
+            task = asyncio.create_task(write_batch(harness.url))
+            await harness.wait_until_idle(timeout=TIMEOUT)
+            assert [message.body for message in harness.sent("batches")] == ["abc"]
+            await task
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("timeout, pause", [(0, 0), (0, 0.02), (0.05, 0)])
+def test_loop_that_waits_to_fill_its_batch_is_idle_until_it_stops_polling(timeout, pause):
+    written, is_due, has_stopped_polling = [], threading.Event(), threading.Event()
+
+    def fill_batch(ready, stopping):
+        consumer, batch = session.create_consumer("orders"), []
+        ready.set()
+        while not (is_due.wait(pause) or stopping.is_set()):
+            if message := consumer.receive(timeout):
+                batch.append(message.body)
+        has_stopped_polling.set()
+        time.sleep(4 * WORK_SECONDS)
+        written.extend(batch)
+        session.commit()
+        stopping.wait()
+
+    with Harness() as harness, jmsish.connect(harness.url) as connection:
+        session = connection.create_session(transacted=True)
+        with in_thread(fill_batch):
+            send_and_wait(harness, "ab")
+            harness.advance(60, timeout=TIMEOUT)
+            assert written == []
+            is_due.set()
+            has_stopped_polling.wait(TIMEOUT)
+            harness.wait_until_idle(timeout=TIMEOUT)
+            assert written == list("ab")
+    assert "stops waiting" not in harness._system.record.render()
+
+
+def test_loop_that_sleeps_with_a_partial_batch_does_not_fail_the_wait():
+    def poll_and_sleep(ready, stopping):
+        assert consumer.receive() and not consumer.receive_no_wait()
+        ready.set()
+        stopping.wait()
+
+    with Harness() as harness, jmsish.connect(harness.url) as connection:
+        consumer = connection.create_session(transacted=True).create_consumer("orders")
+        harness.send("orders", "a")
+        with in_thread(poll_and_sleep):
+            harness.wait_until_idle(timeout=0)
+    assert "stops waiting for the consumer of queue://orders" in harness._system.record.render()
+
+
+def test_own_clock_moves_while_a_loop_holds_a_message_and_waits_for_virtual_time():
+    def wait_for_approval(ready, stopping):
+        orders.receive()
+        ready.set()
+        if approvals.receive():
+            session.commit()
+        stopping.wait()
+
+    clock = VirtualClock()
+    with Harness(clock=clock) as harness, jmsish.connect(harness.url) as connection:
+        session = connection.create_session(transacted=True)
+        orders, approvals = session.create_consumer("orders"), session.create_consumer("approvals")
+        harness.send("orders", "a")
+        harness.send("approvals", "a", delivery_delay=60)
+        with in_thread(wait_for_approval), approvals:
+            with pytest.raises(jmsish.OperationTimeoutError, match="holds a message from queue://orders"):
+                harness.advance(61, timeout=0)
+            clock.advance(61)
+            harness.wait_until_idle(timeout=TIMEOUT)
+            assert harness.broker.queue("orders").depth == 0
+
+
 @pytest.mark.parametrize("end", ["commit", "rollback", "close"])
 def test_finished_message_is_no_work_although_its_thread_lives_on(end):
     with Harness() as harness, jmsish.connect(harness.url) as connection, ThreadPoolExecutor(1) as pool:
@@ -250,6 +367,57 @@ def test_what_an_async_test_holds_is_no_work():
     asyncio.run(fixture())
 
 
+@pytest.mark.parametrize("mode", [AcknowledgeMode.TRANSACTED, AcknowledgeMode.AUTO])
+@pytest.mark.parametrize("method, arguments", [("receive", ()), ("receive", (0,)), ("receive_body", (str,))])
+def test_what_the_test_receives_through_to_thread_is_no_work(mode, method, arguments):
+    async def scenario():
+        async with AsyncHarness() as harness:
+            with jmsish.connect(harness.url) as connection:
+                consumer = connection.create_session(acknowledge_mode=mode).create_consumer("orders")
+                for body in "abc":
+                    await harness.send("orders", body)
+                for _ in range(2):
+                    assert await asyncio.to_thread(getattr(consumer, method), *arguments)
+                    await harness.wait_until_idle(timeout=1)
+        assert "stops waiting" not in harness._system.record.render()
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("runner", ["task", "loop in to_thread", "thread with the method"])
+def test_what_the_application_receives_in_a_thread_is_work(runner):
+    received, released = threading.Event(), threading.Event()
+
+    def hold(receive):
+        receive()
+        received.set()
+        released.wait(TIMEOUT)
+
+    async def hold_in_task(consumer):
+        await asyncio.to_thread(consumer.receive)
+        received.set()
+        await asyncio.to_thread(released.wait, TIMEOUT)
+
+    async def scenario():
+        async with AsyncHarness() as harness:
+            with jmsish.connect(harness.url) as connection, ThreadPoolExecutor(1) as pool:
+                consumer = connection.create_session(transacted=True).create_consumer("orders")
+                await harness.send("orders", "a")
+                if runner == "task":
+                    holder = asyncio.create_task(hold_in_task(consumer))
+                elif runner == "loop in to_thread":
+                    holder = asyncio.create_task(asyncio.to_thread(hold, lambda: consumer.receive()))
+                else:
+                    holder = asyncio.wrap_future(pool.submit(hold, consumer.receive))
+                await asyncio.to_thread(received.wait, TIMEOUT)
+                with pytest.raises(jmsish.OperationTimeoutError, match="holds a message"):
+                    await harness.wait_until_idle(timeout=0.01)
+                released.set()
+                await holder
+
+    asyncio.run(scenario())
+
+
 def test_blocking_wait_ignores_a_task_that_it_blocks():
     async def scenario():
         with Harness() as harness:
@@ -288,12 +456,78 @@ def test_only_a_harness_has_watched_consumers():
 @pytest.mark.parametrize("fault, expected", [("before_commit", "aabb"), ("after_commit", "ab")])
 def test_loop_meets_each_fault_once(fault, expected, mode, url_form):
     calls = []
-    with Harness(fault=fault, sessions=True) as harness, run_loop(url_form.format(harness.url), calls, mode):
+    with (
+        pytest.warns(UserWarning, match=EARLY) if mode is AcknowledgeMode.AUTO else nullcontext(),
+        Harness(fault=fault, sessions=True) as harness,
+        run_loop(url_form.format(harness.url), calls, mode),
+    ):
         for body in "ab":
             send_and_wait(harness, body)
         assert "".join(calls) == expected
         assert harness.broker.queue("orders").depth == 0
     assert harness._system.record.render().count("FAULT") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE])
+def test_loop_that_acknowledges_early_is_reported_although_a_worker_has_met_the_fault(mode):
+    worker = jmsish.Worker()
+    worker.listener("invoices")(lambda message: None)
+    with pytest.warns(UserWarning, match=EARLY), Harness(fault="after_commit", sessions=True) as harness:
+        harness.start(worker)
+        with run_loop(f"failover:({harness.url})", [], mode):
+            harness.send("invoices", "a")
+            send_and_wait(harness, "a")
+
+
+def test_task_that_acknowledges_early_is_reported():
+    async def consume(url):
+        async with jmsish.aio.connect(f"failover:({url})") as connection:
+            async for _ in await (await connection.create_session()).create_consumer("orders"):
+                pass
+
+    async def scenario():
+        async with AsyncHarness(fault="before_commit", sessions=True) as harness:
+            task = asyncio.create_task(consume(harness.url))
+            await harness.send("orders", "a")
+            await harness.wait_until_idle(timeout=TIMEOUT)
+            task.cancel()
+            await asyncio.wait([task])
+
+    with pytest.warns(UserWarning, match=EARLY):
+        asyncio.run(scenario())
+
+
+@pytest.mark.parametrize(
+    "fault, sessions, source",
+    [("duplicate", True, "orders"), ("after_commit", False, "orders"), ("after_commit", True, "idle")],
+)
+def test_early_acknowledgement_is_no_matter_for_a_run_that_does_not_test_the_loop(fault, sessions, source):
+    worker = jmsish.Worker()
+    worker.listener("invoices")(lambda message: None)
+    with Harness(fault=fault, sessions=sessions) as harness:
+        harness.start(worker)
+        with run_loop(harness.url, [], AcknowledgeMode.AUTO, source=source):
+            harness.send("invoices", "a")
+            send_and_wait(harness, "a")
+    assert harness._system.record.explain_missing_fault() is None
+
+
+def test_the_test_and_a_handler_may_acknowledge_on_receipt():
+    async def scenario():
+        worker = jmsish.Worker()
+        async with AsyncHarness(fault="after_commit", sessions=True) as harness:
+            with jmsish.connect(harness.url) as connection:
+                prices, own = (connection.create_session().create_consumer(name) for name in ("prices", "own"))
+                worker.listener("orders")(lambda message: prices.receive().body and None)
+                await harness.start(worker)
+                for name in "prices", "orders", "own", "own":
+                    await harness.send(name, "a")
+                assert own.receive() and await asyncio.to_thread(own.receive)
+                await harness.wait_until_idle()
+        assert harness._system.record.explain_missing_fault() is None
+
+    asyncio.run(scenario())
 
 
 def test_listener_meets_the_fault():
