@@ -103,6 +103,11 @@ def test_only_classic_commits_after_a_refused_presettled_send(server):
 
 
 @on_brokers("rabbitmq:quorum")
+def test_rabbitmq_routes(server, queue):
+    cases.check_rabbitmq_routes(server.url, queue.name)
+
+
+@on_brokers("rabbitmq:quorum")
 def test_quorum_queue(server, queue):
     cases.check_quorum_queue(server.url, queue.name)
 

@@ -124,6 +124,22 @@ def commit_fails_after_refused_presettled_send(url, missing):
     return False
 
 
+def check_rabbitmq_routes(url, name):
+    """Check the exchange and routing key for each form of address, with a producer of its own and an anonymous one."""
+    direct = dict.fromkeys([name, f"/queues/{name}", f"/queue/{name}", f"/amq/queue/{name}"], ("", name))
+    through_exchange = [f"/topic/{name}", f"/exchange/amq.topic/{name}", f"/exchanges/amq.topic/{name}"]
+    with jmsish.connect(url, declare=True) as subscriber, _connect(url) as sender:
+        receiving, sending = subscriber.create_session(), sender.create_session()
+        queue, topic = (receiving.create_consumer(kind(name)) for kind in (Queue, Topic))
+        for address, route in (direct | dict.fromkeys(through_exchange, ("amq.topic", name))).items():
+            sending.create_producer(Queue(address)).send("a")
+            if is_version_2 := address.startswith(("/queues/", "/exchanges/")):  # only these are valid in a message
+                sending.create_producer().send("a", destination=Queue(address))
+            for _ in range(1 + is_version_2):
+                annotations = (topic if route[0] else queue).receive(timeout=TIMEOUT).annotations
+                assert (annotations["x-exchange"], annotations["x-routing-key"]) == route
+
+
 def check_quorum_queue(url, name):
     queue, missing = Queue(f"/queues/{name}"), Queue("/queues/missing")
     with _connect(url) as connection:

@@ -6,11 +6,12 @@ Error texts follow the real broker's.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import unquote
 
-from jmsish.broker.common.annotations import rewrite_head
+from jmsish.broker.common.annotations import annotated, rewrite_head
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
@@ -22,6 +23,7 @@ from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import QUEUE, Topic
 from jmsish.broker.queues.dispatch import Consumer
 from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.message_parser import address_of, subject_of
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS, Settlement
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
@@ -92,7 +94,32 @@ class RabbitMQNodes(RabbitMQ3Nodes):
             super().forward_expired(queue, entry)
         else:
             target = self.move_target(queue.settings.expiry_address)
-            target.append(_with_ttl(entry.payload, None), entry.block.level.priority)
+            payload = _with_route(_with_ttl(entry.payload, None), "", target.name)
+            target.append(payload, entry.block.level.priority)
+
+
+def _with_route(payload: bytes, exchange: str, key: str) -> bytes:
+    """Annotate a message with its exchange and routing key. A queue is reached through the exchange without a name."""
+    return annotated(payload, {"x-exchange": exchange, "x-routing-key": key})
+
+
+def _find_route(handler: IncomingLink, payload: bytes) -> tuple[str, str] | None:
+    """Return the exchange and the routing key of an incoming message, or None if RabbitMQ would not route it.
+
+    On an anonymous link, RabbitMQ routes only version 2 addresses.
+    """
+    if handler.queue is not None:
+        return "", handler.queue.name
+    if (topic := handler.topic) is not None:
+        return topic.exchange.name, subject_of(payload) if topic.key is None else topic.key
+    match _split(address_of(payload)[0] or ""):
+        case ["", "queues", name]:
+            return "", name
+        case ["", "exchanges", name]:
+            return name, ""
+        case ["", "exchanges", name, key]:
+            return name, key
+    return None
 
 
 def _with_ttl(payload: bytes, milliseconds: int | None) -> bytes:
@@ -158,6 +185,9 @@ class RabbitMQConnection(EmulatedConnection):
         declaration = None if handler.queue is None else self._nodes.declarations.get(handler.queue)
         if declaration is not None and (ttl := declaration.arguments.get("x-message-ttl")):
             delivery.payload = _with_ttl(delivery.payload, ttl)
+        with suppress(ValueError):  # The link rejects a message that cannot be read, with the usual error.
+            if handler.sink is None and (route := _find_route(handler, delivery.payload)) is not None:
+                delivery.payload = _with_route(delivery.payload, *route)
         handler.posted(delivery)
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:

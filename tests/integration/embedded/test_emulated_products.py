@@ -109,6 +109,11 @@ def test_service_bus_redelivers_after_a_late_acknowledgement(tmp_path, stored):
         assert consumer.receive(timeout=cases.TIMEOUT).delivery_count == 2
 
 
+def test_rabbitmq_routes():
+    with EmbeddedBroker(profile="rabbitmq") as broker:
+        cases.check_rabbitmq_routes(broker.url, "orders")
+
+
 def test_quorum_queue():
     with EmbeddedBroker(profile="rabbitmq") as broker:
         cases.check_quorum_queue(broker.url, broker.declare_queue("orders").name)
