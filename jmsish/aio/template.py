@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TypeVar
 
 from typing_extensions import Self, Unpack
@@ -21,6 +22,7 @@ from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.client.administration import Administration, OwnDeadline
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueInfo
+from jmsish.client.queue_settings import RequestedSettings
 from jmsish.destination import Destination, Queue
 from jmsish.errors import IllegalStateError, InvalidDestinationError, OperationTimeoutError, RemoteError
 from jmsish.message import Message
@@ -203,7 +205,8 @@ class JMSTemplate:
         """Count a queue's messages and consumers, without creating the queue.
 
         Args:
-            queue: A ``Queue``, or its exact name.
+            queue: A ``Queue``, or its exact name. On Artemis, also ``ADDRESS::QUEUE``, or an address whose queues have
+                other names.
             timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
 
         Returns:
@@ -217,20 +220,35 @@ class JMSTemplate:
         """
         return await self._manage(Administration.describe, queue, timeout)
 
-    async def declare_queue(self, queue: Queue | str, *, timeout: Duration | None = None) -> None:
+    async def declare_queue(
+        self,
+        queue: Queue | str,
+        *,
+        exclusive_consumer: bool = False,
+        arguments: Mapping[str, str | int | float | bool] | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
         """Create a durable queue, or leave an existing one unchanged.
 
-        On RabbitMQ, a new queue has the settings of ``declare=True``.
+        On RabbitMQ, a new queue has the settings of ``declare=True``, as far as they suit its type.
 
         Args:
             queue: A ``Queue``, or its exact name.
+            exclusive_consumer: Whether one consumer must get every message, while the others stand by. That keeps the
+                order across processes. RabbitMQ calls it a single active consumer, and Artemis an exclusive queue.
+            arguments: Settings under the broker's own names, such as ``x-max-length`` on RabbitMQ,
+                ``last-value-key`` on Artemis, or ``max_messages`` on the bundled broker.
             timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
 
         Raises:
             InvalidDestinationError: The broker cannot have a queue of this name.
+            IllegalStateError: The queue exists, and the broker shows that it lacks a requested setting.
+            UnsupportedFeatureError: The broker cannot honour one of the ``arguments``.
+            ValueError: An argument names a queue to declare, is invalid, or contradicts ``exclusive_consumer``.
             JMSError: The request failed; see ``queue_info``.
         """
-        await self._manage(Administration.declare, queue, timeout)
+        settings = RequestedSettings.from_keywords(exclusive_consumer, arguments)
+        await self._manage(partial(Administration.declare, settings=settings), queue, timeout)
 
     async def purge_queue(self, queue: Queue | str, *, timeout: Duration | None = None) -> int:
         """Remove the messages of a queue that no consumer holds, including the delayed ones.

@@ -10,6 +10,7 @@ from jmsish.client.errors import error_from_peer, unknown_outcome, wrap_error
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Interrupted, Procedure, StepFuture, complete, fail
 from jmsish.client.queue_admin import QueueAdmin, QueueInfo
+from jmsish.client.queue_settings import RequestedSettings
 from jmsish.codec.conditions import INTERNAL_ERROR, EngineStateError
 from jmsish.codec.states import AmqpError
 from jmsish.destination import Destination
@@ -93,8 +94,8 @@ class Administration:
     def describe(self, queue: Destination) -> Procedure[QueueInfo | None]:
         return self.run(f"look up {queue}", lambda admin: admin.describe(admin.resolve(queue)))
 
-    def declare(self, queue: Destination) -> Procedure[bool]:
-        return self.run(f"declare {queue}", lambda admin: admin.declare(admin.resolve(queue)))
+    def declare(self, queue: Destination, settings: RequestedSettings) -> Procedure[bool]:
+        return self.run(f"declare {queue}", lambda admin: admin.declare(admin.resolve(queue), settings))
 
     def purge(self, queue: Destination, *, spares_delayed: bool = False) -> Procedure[int]:
         return self.run(

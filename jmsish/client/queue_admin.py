@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure
+from jmsish.client.queue_settings import RequestedSettings
 from jmsish.client.request_client import RequestClient
 from jmsish.destination import Destination, wire_name
 from jmsish.errors import IllegalStateError, InvalidDestinationError
@@ -48,8 +49,13 @@ class QueueAdmin(ABC):
         """Return a queue's counts, or None if it is missing."""
 
     @abstractmethod
-    def declare(self, name: str) -> Procedure[bool]:
-        """Create a durable queue, and return True. Return False if the queue exists."""
+    def declare(self, name: str, settings: RequestedSettings) -> Procedure[bool]:
+        """Create a durable queue, and return True. Return False if the queue exists.
+
+        Raises:
+            IllegalStateError: The queue exists, and the broker shows that it lacks one of the settings.
+            UnsupportedFeatureError: The broker cannot honour a setting.
+        """
 
     @abstractmethod
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:

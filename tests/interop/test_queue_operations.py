@@ -9,6 +9,7 @@ import pytest
 import jmsish
 from jmsish import QueueInfo, Topic
 from jmsish.cli.main import main
+from jmsish.client.vendors.artemis_settings import _SETTINGS
 from jmsish.client.vendors.rabbitmq.queues import QUORUM
 from tests.interop.support import TIMEOUT, on_brokers
 from tests.support.app import take_bodies, wait_for
@@ -21,6 +22,7 @@ from tests.support.scenarios.queue_scenarios import (
     QueueFixtures,
     Trap,
 )
+from tests.support.scenarios.queue_setting_scenarios import ArtemisNameScenarios, SettingScenarios
 
 ALL_ROWS = json.dumps({"field": "", "operation": "", "value": ""}), 1, 10_000
 
@@ -35,7 +37,7 @@ class Real(QueueFixtures):
         return server.profile
 
 
-class RealScenarios(Real, OperationScenarios, FailureScenarios, CommandScenarios, RecipeScenarios):
+class RealScenarios(Real, OperationScenarios, FailureScenarios, CommandScenarios, RecipeScenarios, SettingScenarios):
     @pytest.mark.parametrize(
         "command",
         [
@@ -62,7 +64,7 @@ class RealScenarios(Real, OperationScenarios, FailureScenarios, CommandScenarios
 
 
 @on_brokers("artemis")
-class TestArtemis(RealScenarios):
+class TestArtemis(RealScenarios, ArtemisNameScenarios):
     @pytest.fixture
     def ask(self, url):
         def ask(operation, *arguments):
@@ -99,6 +101,76 @@ class TestArtemis(RealScenarios):
         session.create_consumer(f"{name}::{name}.inner").close()
         with pytest.raises(jmsish.InvalidDestinationError, match=f"{name}.inner"):
             other.declare_queue(name)
+
+    def test_queues_that_share_an_address_are_added_up(self, other, session, name):
+        for queue in "ab":
+            session.create_consumer(f"{name}::{name}.{queue}").close()
+        for body in "123":
+            other.send(name, body)
+        wait_for(lambda: other.queue_info(name) == QueueInfo(3, 0, 0, 0))
+
+    def test_declaring_the_name_of_a_topic_without_subscribers_warns(self, other, ask, name, caplog):
+        ask("createAddress", f"{name}.both", "ANYCAST,MULTICAST")
+        ask("createAddress", name, "MULTICAST")
+        for queue in (f"{name}.both", name):
+            other.declare_queue(queue)
+        assert [f"'{name}'" in record.getMessage() for record in wait_for(lambda: caplog.records)] == [True]
+        other.delete_queue(name)
+        ask("updateAddress", name, "MULTICAST")  # The manual's remedy.
+        assert "routingTypes={MULTICAST}" in ask("getAddressInfo", name)
+
+    def test_dead_letter_queue_that_artemis_creates_is_purged_and_deleted(self, url, other, ask, name):
+        def dead_letter():
+            other.send(name, "order")
+            with jmsish.connect(url) as connection:
+                session = connection.create_session(transacted=True)
+                assert session.create_consumer(name).receive(TIMEOUT)
+                session.rollback()
+                wait_for(lambda: other.queue_info(f"DLQ.{name}") == QueueInfo(1, 0, 0, 0))
+
+        settings = {"deadLetterAddress": f"{name}.dla", "autoCreateDeadLetterResources": True, "maxDeliveryAttempts": 1}
+        ask("addAddressSettings", name, json.dumps(settings))
+        dead_letter()
+        assert other.purge_queue(f"DLQ.{name}") == 1
+        other.delete_queue(f"DLQ.{name}")
+        assert other.queue_info(f"DLQ.{name}") is None
+        dead_letter()
+
+    def test_subscription_with_the_filter_of_a_dead_letter_queue_is_left_alone(self, other, session, name):
+        session.create_durable_consumer(Topic(name), "audit", selector=f"_AMQ_ORIG_ADDRESS = '{name}'").close()
+        with pytest.raises(jmsish.InvalidDestinationError, match="subscription"):
+            other.delete_queue(f"{name}.audit")
+
+    def test_last_value_key_takes_effect(self, url, other, name):
+        other.declare_queue(name, arguments={"last-value-key": "product"})
+        for price in ("1", "2"):
+            other.send(name, price, properties={"product": "lamp"})
+        wait_for(lambda: other.queue_info(name).available == 1)
+        assert take_bodies(url, name) == ["2"]
+
+    def test_every_setting_is_taken_and_compared(self, other, name):
+        flags = ("auto-delete", "exclusive", "group-rebalance", "group-rebalance-pause-dispatch", "last-value")
+        numbers = ("consumers-before-dispatch", "delay-before-dispatch", "group-buckets", "max-consumers", "ring-size")
+        shown = dict.fromkeys((*flags, "purge-on-no-consumers"), True) | dict.fromkeys(numbers, 3)
+        shown |= {"durable": False, "enabled": False, "filter-string": "a = 1"}
+        shown |= dict.fromkeys(("group-first-key", "last-value-key", "user"), "admin")
+        others = {"auto-delete-delay": 600_000, "auto-delete-message-count": 3, "non-destructive": True}
+        others |= {"auto-create-address": True, "routing-type": "ANYCAST"}
+        assert {*shown, *others} == set(_SETTINGS)
+        for _ in range(2):
+            other.declare_queue(name, arguments=shown | others)
+        other.declare_queue(f"{name}.plain")
+        other.declare_queue(f"{name}.plain", arguments=others)
+        with pytest.raises(jmsish.IllegalStateError) as caught:
+            other.declare_queue(f"{name}.plain", arguments=shown)
+        assert [key for key in shown if f"without {key}=" not in str(caught.value)] == []
+
+    def test_filter_of_a_queue_with_a_wildcard_keeps_other_addresses_out(self, other, name):
+        for _ in range(2):
+            other.declare_queue(f"{name}.#", arguments={"filter-string": "size = 1 OR size = 2"})
+        other.send(f"{name}.a", "order", properties={"size": 2})
+        wait_for(lambda: other.queue_info(f"{name}.a").available)
+        assert other.queue_info(f"{name}.#").available == 0
 
     def test_purge_command_spares_a_message_that_is_delayed_meanwhile(self, url, other, name, fill):
         def send_delayed():
@@ -145,6 +217,32 @@ class TestRabbitMQ(RealScenarios):
         for queue in (name, f"{name}.old"):
             other.declare_queue(queue)
         assert [server.list_queues()[queue] for queue in (name, f"{name}.old")] == [QUORUM, {"x-queue-type": "classic"}]
+
+    @pytest.mark.parametrize(
+        ("arguments", "defaults"),
+        [
+            ({"x-max-length": 5, "x-overflow": "reject-publish"}, QUORUM),
+            ({"x-queue-type": "quorum", "x-delivery-limit": 3}, {}),
+            ({"x-queue-type": "classic", "x-max-priority": 9}, {}),
+            ({"x-queue-type": "stream", "x-max-length-bytes": 1 << 40}, {}),
+        ],
+    )
+    def test_arguments_join_the_defaults_that_suit_the_type(self, server, other, name, arguments, defaults):
+        for _ in range(2):
+            other.declare_queue(name, arguments=arguments)
+        assert server.list_queues()[name] == defaults | arguments
+
+    def test_queue_of_another_type_is_reported(self, server, other, name):
+        server.manage("PUT", f"queues/%2F/{name}", {"durable": True, "arguments": {"x-single-active-consumer": True}})
+        other.declare_queue(name, exclusive_consumer=True, arguments={"x-queue-type": "classic"})
+        other.declare_queue(name, exclusive_consumer=True)
+        with pytest.raises(jmsish.IllegalStateError, match="x-queue-type='quorum' .it has 'classic'"):
+            other.declare_queue(name, arguments={"x-queue-type": "quorum"})
+
+    def test_argument_that_rabbitmq_refuses_is_named(self, other, name):
+        with pytest.raises(jmsish.JMSError, match="x-max-priority"):
+            other.declare_queue(name, arguments={"x-max-priority": 9})
+        assert other.queue_info(name) is None
 
     @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
     def test_deletion_needs_only_configure(self, server, add_user, session, name, queue_type, monkeypatch):

@@ -57,6 +57,9 @@ class TestAlarms(Real, DeclareFixtures):
                 jms.ping()
                 with pytest.raises(jmsish.OperationTimeoutError, match="alarm") as caught:
                     jms.purge_queue(queue, timeout=2)
+                jms.declare_queue(queue)
+                with pytest.raises(jmsish.OperationTimeoutError, match="alarm"):  # It hides the queue's settings.
+                    jms.declare_queue(queue, exclusive_consumer=True, timeout=2)
             assert not caught.value.outcome_unknown and jms.queue_info(queue).available == 1
 
     @pytest.mark.parametrize("kind", ["memory", *slow("disk")])

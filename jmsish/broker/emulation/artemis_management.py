@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import Any, Final
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.artemis_nodes import ArtemisNodes
@@ -15,6 +15,14 @@ from jmsish.codec import DecodeError
 from jmsish.codec.message import AMQP_VALUE, CORRELATION_ID, MESSAGE_ID, REPLY_TO, Header, encode_message
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.errors import JMSError
+
+_FIXED_COLUMNS: Final = {
+    "filter": "", "enabled": "true", "purgeOnNoConsumers": "false", "maxConsumers": "-1", "autoDelete": "false",
+    "lastValue": "false", "lastValueKey": "", "ringSize": "-1", "groupBuckets": "-1", "groupFirstKey": "",
+    "groupRebalance": "false", "groupRebalancePauseDispatch": "false", "consumersBeforeDispatch": "0",
+    "delayBeforeDispatch": "-1", "user": "",
+}  # fmt: skip
+"""The settings that are not emulated, with Artemis's defaults."""
 
 
 class ArtemisManagement(ManagementNode):
@@ -49,6 +57,8 @@ class ArtemisManagement(ManagementNode):
         match kind, operation, arguments:
             case "broker", "listQueues", [str(condition), 1, int(page_size)]:
                 return self._list_queues(json.loads(condition), page_size)
+            case "broker", "listAddresses", [str(condition), 1, int()]:
+                return self._list_addresses(json.loads(condition))
             case "broker", "createQueue", [str(settings), True]:
                 _require(connection, "may_create")
                 self._create(json.loads(settings))
@@ -83,6 +93,14 @@ class ArtemisManagement(ManagementNode):
                 raise nodes.emulation.unsupported(f"listing queues by {condition}")
         return json.dumps({"data": [self._describe(queue) for queue in queues[:page_size]], "count": len(queues)})
 
+    def _list_addresses(self, condition: object) -> str:
+        match condition:
+            case {"field": "name", "operation": "EQUALS", "value": str(address)}:
+                types = self._nodes.routing_types(address)
+                rows = [{"name": address, "routingTypes": json.dumps(types, separators=(",", ":"))}] if types else []
+                return json.dumps({"data": rows, "count": len(rows)})
+        raise self._nodes.emulation.unsupported(f"listing addresses by {condition}")
+
     def _describe(self, queue: Queue) -> dict[str, str]:
         address = self._nodes.address_of(queue)
         return {
@@ -90,9 +108,8 @@ class ArtemisManagement(ManagementNode):
             "address": address,
             "routingType": "ANYCAST" if self._nodes.is_anycast(address, queue) else "MULTICAST",
             "durable": "false" if queue.owner is not None else "true",
-            "filter": "",
-            "enabled": "true",
-            "purgeOnNoConsumers": "false",
+            "exclusive": "true" if queue.settings.exclusive_consumer else "false",
+            **_FIXED_COLUMNS,
             "messageCount": str(queue.available + queue.acquired + queue.delayed),
             "deliveringCount": str(queue.acquired),
             "scheduledCount": str(queue.delayed),
@@ -101,14 +118,18 @@ class ArtemisManagement(ManagementNode):
 
     def _create(self, settings: object) -> None:
         match settings:
-            case {"name": str(name), "address": address, "routing-type": "ANYCAST", **others} if address == name:
+            case {"name": str(name), "address": address, "routing-type": "ANYCAST", **others} if (
+                address == name and "::" not in name
+            ):
+                is_exclusive = str(others.pop("exclusive", False)).lower() == "true"
                 # No queue here gets the messages of another address, so this filter would change nothing.
                 exact = ("filter-string", "AMQAddress = '{}'".format(name.replace("'", "''")))
                 known = (exact, ("durable", True), ("auto-create-address", True))
-                if "::" not in name and all(item in known for item in others.items()):
-                    if name not in self._nodes.queues:
-                        self._broker.declare_queue(name)
-                    return
+                if unknown := {key: value for key, value in others.items() if (key, value) not in known}:
+                    raise self._nodes.emulation.unsupported(f"the queue settings {unknown}")
+                if name not in self._nodes.queues:
+                    self._broker.declare_queue(name, exclusive_consumer=is_exclusive)
+                return
         raise self._nodes.emulation.unsupported(f"the queue settings {settings}")
 
 

@@ -65,6 +65,12 @@ class ArtemisNodes(EmulatedNodes):
     def is_anycast(self, address: str, queue: Queue) -> bool:
         return queue.name == address or self._anycast_queue(address) is queue
 
+    def routing_types(self, address: str) -> list[str]:
+        """Return the routing types of an address. A topic counts only if it is declared or has a subscription."""
+        queues = [queue for queue in self.queues.values() if self.has_queue(address, queue)]
+        types = {"ANYCAST" if self.is_anycast(address, queue) else "MULTICAST" for queue in queues}
+        return sorted(types if self._topic(address) is None else types | {"MULTICAST"})
+
     def address_of(self, queue: Queue) -> str:
         """Return the address of a queue that is no subscription's."""
         return self._addresses.get(queue.name, queue.name)

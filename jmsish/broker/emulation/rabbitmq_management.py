@@ -25,8 +25,9 @@ from jmsish.message.fields import AMQP_VALUE, MESSAGE_ID, SUBJECT, TO
 
 _REPLY_ADDRESS: Final = "$me"
 _SUBSCRIPTION: Final = "x-jmsish-subscription"
+_SINGLE_CONSUMER: Final = "x-single-active-consumer"
 _KNOWN_ARGUMENTS: Final = {
-    "x-queue-type", "x-delivery-limit", "x-single-active-consumer", "x-expires", "x-message-ttl", "x-overflow",
+    "x-queue-type", "x-delivery-limit", _SINGLE_CONSUMER, "x-expires", "x-message-ttl", "x-overflow",
     "x-dead-letter-exchange", "x-dead-letter-routing-key", "x-dead-letter-strategy", "x-jmsish-topic",
     _SUBSCRIPTION,
 }  # fmt: skip
@@ -102,15 +103,14 @@ class RabbitMQManagement(ManagementNode):
 
     def _declare(self, connection: ManagedConnection, name: str, body: Mapping[str, Any]) -> Queue:
         arguments = dict(body.get("arguments", {}))
+        if unsupported := _find_unsupported(arguments, is_private=bool(body.get("exclusive"))):
+            raise self._nodes.emulation.unsupported(f"the queue arguments {unsupported}")
         delay = arguments.get("x-message-ttl", 1)
         if not isinstance(delay, int) or not 0 < delay < 1 << 32:
             raise ValueError(f"invalid x-message-ttl: {delay!r}")
-        if arguments.keys() - _KNOWN_ARGUMENTS or arguments.get("x-dead-letter-exchange"):
-            raise self._nodes.emulation.unsupported(f"the queue arguments {arguments}")
-        settings = {
-            "exclusive_consumer": bool(arguments.get("x-single-active-consumer")),
-            "expiry_address": arguments.get("x-dead-letter-routing-key", ""),
-        }
+        settings = {"exclusive_consumer": bool(arguments.get(_SINGLE_CONSUMER)), "expiry_address": ""}
+        if target := arguments.get("x-dead-letter-routing-key"):
+            settings |= {"expiry_address": target, "dead_letter": target}
         limit = -1 if arguments.get("x-queue-type") == "classic" else arguments.get("x-delivery-limit", 20)
         queue = self._nodes.declare(name, {**settings, "max_delivery_attempts": max(limit + 1, 0)})
         queue.owner = connection if body.get("exclusive") else None
@@ -119,10 +119,14 @@ class RabbitMQManagement(ManagementNode):
 
     def _describe(self, queue: Queue) -> dict[str, Any]:
         declaration = self._declarations.get(queue, Declaration({}))
+        arguments = dict(declaration.arguments)
+        # The queue's own setting counts, because it survives a restart, and can come from the broker's configuration.
+        if queue.settings.exclusive_consumer or _SINGLE_CONSUMER in arguments:
+            arguments[_SINGLE_CONSUMER] = queue.settings.exclusive_consumer
         return {
             "name": queue.name,
             "type": declaration.arguments.get("x-queue-type", "quorum"),
-            "arguments": declaration.arguments,
+            "arguments": arguments,
             "vhost": "/",
             "durable": queue.owner is None,
             "exclusive": queue.owner is not None,
@@ -149,6 +153,20 @@ class RabbitMQManagement(ManagementNode):
             return "503", f"the exchange {source!r} is frozen"
         self._nodes._bind(queue, exchange, key)
         return "204", None
+
+
+def _find_unsupported(arguments: Mapping[str, Any], *, is_private: bool) -> dict[str, Any]:
+    """Return the arguments that the emulation could accept, but not honour."""
+    queue_type = arguments.get("x-queue-type", "quorum")
+    is_honoured = {
+        "x-queue-type": queue_type in ("quorum", "classic"),
+        "x-delivery-limit": queue_type != "classic",
+        "x-expires": is_private or _SUBSCRIPTION in arguments,  # For these queues, it only tidies up.
+        "x-message-ttl": arguments.get("x-message-ttl") != 0,
+        "x-dead-letter-exchange": not arguments.get("x-dead-letter-exchange")
+        and "x-dead-letter-routing-key" in arguments,
+    }
+    return {key: value for key, value in arguments.items() if not is_honoured.get(key, key in _KNOWN_ARGUMENTS)}
 
 
 def _require(connection: ManagedConnection, access: str, queue: str, permission: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from typing import Any
 
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
@@ -10,16 +11,19 @@ from jmsish.cli.errors import CommandError
 from jmsish.cli.management import find_obstacle, open_management
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_assignment, parse_entity
+from jmsish.client.queue_settings import RequestedSettings
 
 EPILOGS = {
     "create": """\
 examples:
   jmsish create amqp://localhost orders max_delivery_attempts=5 dead_letter=orders.dead
+  jmsish create amqp://localhost payments exclusive_consumer=true
   jmsish create amqp://localhost topic://price-changes
   jmsish create amqp://localhost exchange://news type=fanout alternate=amq.topic
 
 Exchange types: direct, topic, fanout, headers.
-Artemis and RabbitMQ 4 take only a queue without settings. Everything else needs the bundled broker.
+Artemis and RabbitMQ 4 take only a queue, and no setting but exclusive_consumer.
+Everything else needs the bundled broker.
 """,
     "update": """\
 examples:
@@ -73,19 +77,23 @@ def configure(parser: OneLineParser) -> None:
 def change(arguments: argparse.Namespace) -> int:
     entity_type, name = parse_entity(arguments.destination)
     settings = dict(parse_assignment(text, (bool, int, float)) for text in getattr(arguments, "settings", ()))
+    is_portable = entity_type == "queue" and arguments.verb != "update" and settings.keys() <= {"exclusive_consumer"}
     with connect(arguments) as connection:
-        if entity_type == "queue" and arguments.verb != "update" and not settings and _is_other_broker(connection):
-            _change_plain_queue(connection, arguments.verb, jmsish.Queue(name))
+        if is_portable and _is_other_broker(connection):
+            _change_queue(connection, arguments.verb, jmsish.Queue(name), settings)
             return 0
-        with open_management(connection, "anything but creating or deleting a plain queue") as management:
+        with open_management(connection, "anything but creating or deleting a plain or exclusive queue") as management:
             management.request(arguments.verb.upper(), entity_type, settings, name=name)
     return 0
 
 
-def _change_plain_queue(connection: jmsish.Connection, verb: str, queue: jmsish.Queue) -> None:
+def _change_queue(connection: jmsish.Connection, verb: str, queue: jmsish.Queue, settings: dict[str, Any]) -> None:
     """Create or delete a queue. As on the bundled broker, it is an error if there is nothing to do."""
     administration, run = connection._core.administration, connection._driver.run
-    if verb == "create" and not run(administration.declare(queue)):
+    # The bundled broker, too, takes the value in any case of letters.
+    if (exclusive := str(settings.get("exclusive_consumer", False)).lower()) not in ("true", "false"):
+        raise CommandError(f"exclusive_consumer must be true or false, not {settings['exclusive_consumer']!r}")
+    if verb == "create" and not run(administration.declare(queue, RequestedSettings(exclusive == "true", {}))):
         raise CommandError(f"the queue {queue.name!r} already exists")
     if verb == "delete" and not run(administration.delete(queue)):
         raise CommandError(f"there is no queue {queue.name!r}")

@@ -7,7 +7,10 @@ read a name as ``ADDRESS::QUEUE``. So each of ours first finds the queue by its 
 from __future__ import annotations
 
 import json
+import logging
+from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import astuple
 from typing import Any, NamedTuple
 
 from jmsish.client.connection import ClientConnection
@@ -15,7 +18,9 @@ from jmsish.client.errors import wrap_error
 from jmsish.client.links import OUTCOMES, SETTLED
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin, QueueInfo, in_use_error, missing_error
+from jmsish.client.queue_settings import RequestedSettings
 from jmsish.client.request_client import RequestClient
+from jmsish.client.vendors.artemis_settings import ArtemisSettings
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.termini import Source, Target
@@ -27,7 +32,7 @@ _ADDRESS = "activemq.management"
 _PAGE_SIZE = 1 << 20
 _PERMISSIONS = (
     f"asking Artemis needs the permission 'manage' and 'send' on {_ADDRESS}, "
-    "and 'createNonDurableQueue', 'consume' and 'send' on a temporary queue"
+    "and 'createAddress', 'createNonDurableQueue', 'consume' and 'send' on a temporary queue"
 )
 _DELIVERY_TIMES = ('"m.x-opt-delivery-time"', "_AMQ_SCHED_DELIVERY")
 """How a filter names the delivery time of an AMQP message, and of a core message."""
@@ -35,6 +40,10 @@ _DELIVERY_TIMES = ('"m.x-opt-delivery-time"', "_AMQ_SCHED_DELIVERY")
 # The codes with which Artemis begins its error texts.
 _NO_SUCH_QUEUE, _HAS_CONSUMERS, _NO_SUCH_RESOURCE = "AMQ229017", "AMQ229025", "AMQ229067"
 _NO_PERMISSION = ("AMQ229032", "AMQ229213")
+_NOT_EMULATED = "the artemis emulation does not support"
+"""How the emulation, which has no code for it, refuses a setting."""
+
+_log = logging.getLogger("jmsish.client")
 
 
 class ArtemisQueue(NamedTuple):
@@ -45,6 +54,14 @@ class ArtemisQueue(NamedTuple):
     filter: str
     takes_messages: bool
     info: QueueInfo
+    row: Mapping[str, str]
+    """Everything that ``listQueues`` shows."""
+
+    @property
+    def is_subscription(self) -> bool:
+        """Whether the queue is multicast, unless Artemis has made it for one address's dead or expired messages."""
+        is_brokers_own = self.row.get("autoCreated") == "true" and self.filter.startswith("_AMQ_ORIG_ADDRESS = ")
+        return self.is_multicast and not is_brokers_own
 
 
 class _OperationFailed(JMSError):
@@ -69,26 +86,63 @@ class ArtemisAdmin(QueueAdmin):
         super().__init__(connection)
         self.client = _Client(connection)
         self._wall_milliseconds = connection.wall_milliseconds
+        self._anycast_prefixes: list[str] | None = None
+        """The prefixes that this connection's acceptor removes from an address, or None before the first look-up."""
 
     def describe(self, name: str) -> Procedure[QueueInfo | None]:
+        name = yield from self._remove_prefix(name)
         queues = yield from self.list_queues("name", name)
-        return queues[0].info if queues else None
+        if not queues and "::" in name:
+            address, _, inner = name.partition("::")
+            queues = [queue for queue in (yield from self.list_queues("name", inner)) if queue.address == address]
+        elif not queues:  # The anycast queues of an address share its messages, so their counts add up.
+            queues = [queue for queue in (yield from self.list_queues("address", name)) if not queue.is_multicast]
+        counts = [astuple(queue.info) for queue in queues]
+        return QueueInfo(*map(sum, zip(*counts, strict=True))) if counts else None
 
-    def declare(self, name: str) -> Procedure[bool]:
-        if (yield from self._find_plain(name, "declare")) is not None:
-            return False
+    def declare(self, name: str, settings: RequestedSettings) -> Procedure[bool]:
+        name = yield from self._remove_prefix(name)
+        own = ArtemisSettings(name, settings)
+        queue = yield from self._find_plain(name, "declare")
+        if is_new := queue is None:
+            yield from self._create(name, own)
+            if own.wanted:  # Another client may have been faster, as any producer or consumer creates a missing queue.
+                queue = yield from self._find_plain(name, "declare")
+        if queue is not None:
+            own.check_existing(queue.row)
+        return is_new
+
+    def _create(self, name: str, settings: ArtemisSettings) -> Procedure[None]:
         if "::" in name:
             raise _invalid_error("declare", name, "Artemis would read that as ADDRESS::QUEUE")
-        for other in (yield from self.list_queues("address", name)):
+        others = yield from self.list_queues("address", name)
+        for other in others:
             if not other.is_multicast and other.name != name:  # The two would share the messages.
                 raise _invalid_error("declare", name, f"messages for that address go to the queue {other.name!r}")
-        queue = {"name": name, "address": name, "routing-type": "ANYCAST", "durable": True, "auto-create-address": True}
-        if not {"*", "#"}.isdisjoint(name.split(".")):  # It would get a copy of every matching address's messages.
-            queue["filter-string"] = "AMQAddress = '{}'".format(name.replace("'", "''"))
-        yield from self.request("broker", "createQueue", json.dumps(queue), True)  # True: it may exist by now.
-        return True
+        if (yield from self._is_topic(name, has_subscriptions=any(other.is_multicast for other in others))):
+            _log.warning(
+                "declaring the queue %r, although a topic has that name: from their next attach, Artemis gives no more "
+                "of the topic's messages to subscribers that do not ask for a topic; give the queue another name",
+                name,
+            )
+        configuration = json.dumps(settings.to_configuration())
+        try:
+            yield from self.request("broker", "createQueue", configuration, True)  # True: it may exist by now.
+        except _OperationFailed as error:
+            if error.has_code(_NOT_EMULATED):
+                raise wrap_error(UnsupportedFeatureError, str(error), error, "link") from error
+            raise
+
+    def _is_topic(self, address: str, *, has_subscriptions: bool) -> Procedure[bool]:
+        """Return whether an address is multicast only. If the user may not list addresses, judge by its queues."""
+        try:
+            rows = yield from self._list("listAddresses", "name", address)
+        except (_OperationFailed, JMSSecurityError):
+            return has_subscriptions
+        return any(row.get("routingTypes") == '["MULTICAST"]' for row in rows)
 
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:
+        name = yield from self._remove_prefix(name)
         if (queue := (yield from self._find_plain(name, "purge"))) is None:
             raise missing_error(name)
         operation: tuple[str, ...] = ("removeAllMessages",)
@@ -106,6 +160,7 @@ class ArtemisAdmin(QueueAdmin):
             raise
 
     def delete(self, name: str) -> Procedure[bool]:
+        name = yield from self._remove_prefix(name)
         if (queue := (yield from self._find_plain(name, "delete"))) is None:
             return False
         try:
@@ -133,22 +188,59 @@ class ArtemisAdmin(QueueAdmin):
     def _find_plain(self, name: str, verb: str) -> Procedure[ArtemisQueue | None]:
         """Return a queue, but refuse a subscription, whose name ``CLIENT_ID.NAME`` can be meant for a queue."""
         for queue in (yield from self.list_queues("name", name)):
-            if queue.is_multicast:
+            if queue.is_subscription:
                 raise _invalid_error(verb, name, f"that is a subscription to the topic {queue.address!r}")
             return queue
         return None
 
+    def _remove_prefix(self, name: str) -> Procedure[str]:
+        """Return the queue that a send reaches, if the acceptor's ``anycastPrefix`` takes the ``queue_prefix`` off."""
+        if not self.connection.prefixes[0]:
+            return name
+        if self._anycast_prefixes is None:
+            try:
+                self._anycast_prefixes = yield from self._read_anycast_prefixes()
+            except (_OperationFailed, JMSSecurityError, KeyError, TypeError, ValueError):
+                return name
+        for prefix in self._anycast_prefixes:
+            if name.startswith(prefix) and (short := name.removeprefix(prefix)):
+                # A queue that exists only under the long name serves the clients of another acceptor.
+                if (yield from self.list_queues("name", name)) and not (yield from self.list_queues("address", short)):
+                    return name
+                return short
+        return name
+
+    def _read_anycast_prefixes(self) -> Procedure[list[str]]:
+        """Return the prefixes of this connection's acceptor, or none if it is not certain which acceptor that is."""
+        acceptors = json.loads((yield from self.request("broker", "getAcceptorsAsJSON")))
+        options = [{**acceptor["params"], **acceptor.get("extraProps", {})} for acceptor in acceptors]
+        if not any("anycastPrefix" in each for each in options):
+            return []
+        # The broker's own view of the port counts, because a proxy or a container can map it.
+        rows = yield from self._list("listConnections", "clientID", self.connection.engine.container_id)
+        ports = {row["localAddress"].rpartition(":")[2] for row in rows}
+        found = {each.get("anycastPrefix", "") for each in options if each.get("port") in ports}
+        return [prefix for prefix in found.pop().split(",") if prefix] if len(found) == 1 else []
+
     def list_queues(self, field: str, value: str) -> Procedure[list[ArtemisQueue]]:
         """Return the queues whose ``name`` or ``address`` equals the value."""
-        arguments = json.dumps({"field": field, "operation": "EQUALS", "value": value}), 1, _PAGE_SIZE
+        rows = yield from self._list("listQueues", field, value)
         try:
-            table = yield from self.request("broker", "listQueues", *arguments)
-        except _OperationFailed:  # It fails if another client deletes a queue meanwhile.
-            table = yield from self.request("broker", "listQueues", *arguments)
-        try:
-            return [_read_queue(row) for row in json.loads(table)["data"] if row[field] == value]
+            return [_read_queue(row) for row in rows]
         except (KeyError, TypeError, ValueError) as error:
             raise JMSError(f"cannot read the broker's description of a queue: {error!r}", scope="link") from error
+
+    def _list(self, operation: str, field: str, value: str) -> Procedure[list[dict[str, str]]]:
+        """Return the rows of one of the broker's tables in which a field equals the value."""
+        arguments = json.dumps({"field": field, "operation": "EQUALS", "value": value}), 1, _PAGE_SIZE
+        try:
+            table = yield from self.request("broker", operation, *arguments)
+        except _OperationFailed:  # It fails if another client deletes a queue meanwhile.
+            table = yield from self.request("broker", operation, *arguments)
+        try:
+            return [row for row in json.loads(table)["data"] if row[field] == value]
+        except (KeyError, TypeError, ValueError) as error:
+            raise JMSError(f"cannot read the broker's answer to {operation}: {error!r}", scope="link") from error
 
     def request(self, resource: str, operation: str, *arguments: object, removes: bool = False) -> Procedure[Any]:
         """Return the result of a management operation."""
@@ -203,4 +295,5 @@ def _read_queue(row: dict[str, str]) -> ArtemisQueue:
         row["enabled"] == "true" and (row["purgeOnNoConsumers"] == "false" or consumers > 0),
         # Artemis reads the counts one after the other, while messages move.
         QueueInfo(max(total - acquired - delayed, 0), acquired, delayed, consumers),
+        row,
     )

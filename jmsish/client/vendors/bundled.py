@@ -10,16 +10,24 @@ from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.links import OUTCOMES, SETTLED
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin, QueueInfo, in_use_error, missing_error
+from jmsish.client.queue_settings import RequestedSettings
 from jmsish.client.request_client import RequestClient
 from jmsish.client.vendor import Vendor
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.termini import Source, Target
 from jmsish.engine.link import Link
 from jmsish.engine.session import EngineSession
-from jmsish.errors import InvalidDestinationError, JMSError, JMSSecurityError, ResourceAllocationError
+from jmsish.errors import (
+    InvalidDestinationError,
+    JMSError,
+    JMSSecurityError,
+    ResourceAllocationError,
+    UnsupportedFeatureError,
+)
 
 ADDRESS = "$management"
 _IF_UNUSED = "jmsish:if-unused"
+_EXCLUSIVE = "exclusive_consumer"
 
 
 class _Client(RequestClient):
@@ -42,13 +50,28 @@ class BundledAdmin(QueueAdmin):
             return None
         return QueueInfo(queue["available"], queue["acquired"], queue.get("delayed"), queue["consumer_count"])
 
-    def declare(self, name: str) -> Procedure[bool]:
-        if (yield from self.describe(name)) is not None:  # This needs no permission to create queues.
-            return False
-        status, reason = yield from self._request("CREATE", name, {"durable": True})
-        if status == HTTPStatus.CONFLICT and "already exists" not in reason:
-            raise ResourceAllocationError(reason, scope="link", description=reason)
-        return status != HTTPStatus.CONFLICT
+    def declare(self, name: str, settings: RequestedSettings) -> Procedure[bool]:
+        wanted = settings.translate(_EXCLUSIVE)
+        for key in wanted:  # The node would drop the first of these, and read the others as Qpid Broker-J's.
+            if key == "type" or not key.islower():
+                raise _unknown_setting_error(name, key)
+        status, queue = yield from self._request("READ", name)  # This needs no permission to create queues.
+        if status == HTTPStatus.NOT_FOUND:
+            status, reason = yield from self._request("CREATE", name, {"durable": True, **wanted})
+            if status != HTTPStatus.CONFLICT:
+                return True
+            if "already exists" not in reason:
+                raise ResourceAllocationError(reason, scope="link", description=reason)
+            if not wanted:
+                return False
+            status, queue = yield from self._request("READ", name)  # Another client was faster.
+            if status == HTTPStatus.NOT_FOUND:
+                raise JMSError(f"cannot declare the queue {name!r}: another client has deleted it", scope="link")
+        for key in wanted:
+            if key not in queue:
+                raise _unknown_setting_error(name, key)
+        settings.check_existing(name, wanted, queue, _EXCLUSIVE)
+        return False
 
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:
         count = 0
@@ -100,9 +123,15 @@ class BundledAdmin(QueueAdmin):
         if status in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
             return status, reason
         error_class = JMSSecurityError if status == HTTPStatus.FORBIDDEN else JMSError
-        if status == HTTPStatus.BAD_REQUEST and operation == "CREATE":  # The name is reserved.
-            error_class = InvalidDestinationError
+        if status == HTTPStatus.BAD_REQUEST and operation == "CREATE":  # A setting is refused, or the name is reserved.
+            is_about_setting = reason.startswith(("unknown setting ", f"the queue {name!r}: "))
+            error_class = UnsupportedFeatureError if is_about_setting else InvalidDestinationError
         raise error_class(f"cannot {action}: {reason}", scope="link", description=reason)
+
+
+def _unknown_setting_error(name: str, key: str) -> UnsupportedFeatureError:
+    text = f"cannot declare the queue {name!r}: the bundled broker has no queue setting {key!r}"
+    return UnsupportedFeatureError(text, scope="link")
 
 
 VENDOR = Vendor(delay_remedy=None, discards_unheard=False, shares_commits=True, queue_admin=BundledAdmin)

@@ -187,7 +187,8 @@ class OperationScenarios(QueueFixtures):
             "queue://N", "queue.N", "N%2Ea", "N%", "Né😀", "x::N", "N::N",
         ):  # fmt: skip
             queue = Queue(form.replace("N", name))
-            assert jms.queue_info(queue) is None, form
+            is_qualified = (product, form) == ("artemis", "N::N")
+            assert jms.queue_info(queue) == (jms.queue_info(name) if is_qualified else None), form
             with pytest.raises(jmsish.InvalidDestinationError):
                 jms.purge_queue(queue)
             jms.delete_queue(queue)

@@ -11,11 +11,21 @@ from urllib.parse import quote
 from jmsish.client.connection import ClientConnection
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin, QueueInfo, in_use_error, missing_error
+from jmsish.client.queue_settings import RequestedSettings
 from jmsish.client.vendors.rabbitmq.provisioner import declarer_of, queues_of
-from jmsish.client.vendors.rabbitmq.queues import QUORUM, QueueDescription, queue_address, queue_name
+from jmsish.client.vendors.rabbitmq.queues import (
+    QUORUM,
+    SINGLE_CONSUMER,
+    UNDESCRIBED,
+    QueueDescription,
+    queue_address,
+    queue_name,
+)
 from jmsish.codec.conditions import RESOURCE_LOCKED
 from jmsish.destination import Destination, Queue
 from jmsish.errors import InvalidDestinationError, JMSError, JMSSecurityError, UnsupportedFeatureError
+
+_TYPE = "x-queue-type"
 
 
 class RabbitAdmin(QueueAdmin):
@@ -41,8 +51,19 @@ class RabbitAdmin(QueueAdmin):
             return None
         return QueueInfo(queue.messages, None, None, None if queue.type == "stream" else queue.consumers)
 
-    def declare(self, name: str) -> Procedure[bool]:
-        return (yield from self._queues.find_or_declare(name, QUORUM, will_read=False)).is_new
+    def declare(self, name: str, settings: RequestedSettings) -> Procedure[bool]:
+        wanted = settings.translate(SINGLE_CONSUMER)
+        # The other types have no delivery limit, and refuse its argument.
+        arguments = {**QUORUM, **wanted} if wanted.get(_TYPE, "quorum") == "quorum" else wanted
+        queue: QueueDescription | None = None
+        while queue is None:
+            queue = yield from self._queues.find_or_declare(name, arguments, will_read=False)
+            if queue is UNDESCRIBED and wanted:  # An alarm hides the settings, so wait for its end.
+                queue = yield from self._queues.describe(name)
+        if not queue.is_new:
+            shown = {SINGLE_CONSUMER: False, **queue.arguments, _TYPE: queue.type}
+            settings.check_existing(name, wanted, shown, SINGLE_CONSUMER)
+        return queue.is_new
 
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:
         if (queue := (yield from self._queues.describe(name))) is None:

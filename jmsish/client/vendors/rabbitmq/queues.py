@@ -119,7 +119,9 @@ class QueueManager:
         """Return a durable queue, as `find` does. Only a missing one is declared, and so waits for an alarm to end."""
         info = yield from self.find(name)
         if was_missing := info is None:
-            status, body = yield from self._put(name, {"durable": True, "arguments": arguments}, ("409",), waits)
+            status, body = yield from self._put(name, {"durable": True, "arguments": arguments}, ("409", "501"), waits)
+            if status == "501":  # Only the emulation answers this.
+                raise UnsupportedFeatureError(f"cannot declare the queue {name!r}: {body}", scope="link")
             if status == "201":
                 return _read_info(body)._replace(is_new=True)
             info = yield from self.find(name)  # Another client was faster.
