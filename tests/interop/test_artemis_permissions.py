@@ -36,6 +36,7 @@ TEMPORARY_MATCH = "#" if fetch.ARTEMIS.startswith("2.40.") else "temp.#"
 TEMPORARY = {TEMPORARY_MATCH: "send"}
 REQUESTER = {"quotes": "send", TEMPORARY_MATCH: "consume createAddress createNonDurableQueue"}
 MONITOR = {"activemq.management": "send manage", TEMPORARY_MATCH: "send consume createNonDurableQueue"}
+"""With `auto-create-addresses`, the default, this also needs `createAddress`; see `test_artemis_setups`."""
 ALL_PERMISSIONS = "send consume browse manage createAddress createDurableQueue createNonDurableQueue".split()
 MONITORS = {
     "monitor": MONITOR,

@@ -5,6 +5,8 @@ from contextlib import closing
 
 import pytest
 
+import jmsish
+from tests.support.app import TIMEOUT, wait_for
 from tests.support.docs.pages import PYTEST, code_blocks, run_python
 from tests.support.scenarios.queue_scenarios import QueueFixtures, Trap
 
@@ -32,12 +34,14 @@ class RecipeScenarios(QueueFixtures):
             exec(READINESS.replace("timeout=2", "timeout=60"), module := {})
             asyncio.run(probe(trap))
 
-    def test_gauge_recipe(self, name, fill, rename):
+    def test_gauge_recipe(self, name, product, session, fill, rename):
         fill(name, 2)
+        assert session.create_consumer(name).receive(TIMEOUT)  # a running job
         exec(rename(GAUGE).replace("timeout=2", "timeout=60"), module := {})
         with module["jms"]:
             (gauge,) = module["registry"].collect()
-        assert [(sample.labels, sample.value) for sample in gauge.samples] == [({"queue": name}, 2)]
+        backlog = 1 if product == "rabbitmq" else 2
+        assert [(sample.labels, sample.value) for sample in gauge.samples] == [({"queue": name}, backlog)]
 
     def test_fixture_recipe(self, name, fill, rename, tmp_path):
         fill(name, 2)
@@ -52,3 +56,23 @@ class RecipeScenarios(QueueFixtures):
         for _ in range(2):
             exec(rename(DEPLOYMENT), {})
         assert own_nodes() == {name, f"{name}.dead", f"{name}.invoices"}
+        other.declare_queue(name, exclusive_consumer=True)
+
+    def test_deployment_recipe_keeps_a_queue_whose_retry_waits(self, url, other, name, product, rename):
+        """The backoff is long, so that the retry cannot fall due during the test."""
+        worker = jmsish.Worker(url, declare=True)
+
+        @worker.listener(f"{name}.v1", retry="requeue", max_attempts=2, backoff=800, max_backoff=800)
+        def fail(body: str):
+            raise ValueError(body)
+
+        with worker:
+            other.send(f"{name}.v1", "order")
+            if product == "rabbitmq":
+                wait_for(lambda: other.queue_info(f"{name}.v1.delay.800000").available)
+            else:
+                wait_for(lambda: other.queue_info(f"{name}.v1").delayed)
+        wait_for(lambda: not other.queue_info(f"{name}.v1").consumer_count)
+        with pytest.raises(SystemExit, match="still in use"):
+            exec(rename(DEPLOYMENT).replace("8000", "800000"), {})
+        assert other.queue_info(f"{name}.v1") is not None
