@@ -71,8 +71,8 @@ def check_ssl_context(target: ConnectionTarget, ssl_context: ssl.SSLContext | No
 def sasl_client(target: ConnectionTarget, secrets: Secrets, ssl_context: ssl.SSLContext | None) -> SaslClient | None:
     """Return the SASL settings, or None for an anonymous ``vm://`` connection.
 
-    EXTERNAL is allowed if it was requested or there are no other credentials. An SSL context does not reveal whether it
-    has a client certificate, but a broker offers EXTERNAL only if it received one.
+    EXTERNAL is allowed if it was requested, or if there is neither a password nor a token. An SSL context does not
+    reveal whether it has a client certificate, but most brokers offer EXTERNAL only if they received one.
     """
     options = target.options
     if target.scheme == "vm" and target.username is None:
@@ -82,7 +82,9 @@ def sasl_client(target: ConnectionTarget, secrets: Secrets, ssl_context: ssl.SSL
         return SaslClient(("ANONYMOUS",), exposed=exposed, uses_cbs=True, layered=layered)
     mechanisms = options.sasl_mechanisms
     has_certificate = target.is_secure and (options.tls_certificate is not None or ssl_context is not None)
-    no_other_credentials = target.username is None and target.password is None and options.token is None
+    # Providers write a certificate's user as NAME@host, or as NAME:@host.
+    has_password = target.password is not None if target.username is None else bool(target.password)
+    no_other_credentials = not has_password and options.token is None
     password = secrets.password
     if target.scheme == "vm" and password is None:
         password = ""  # an in-process broker trusts the user name

@@ -486,7 +486,10 @@ class ClientConnection:
         """Handle an unexpected disconnect: reconnect if failover is configured, and otherwise fail."""
         if not self.opened.done() and "stage: " not in str(error):
             stage = "open" if self.authenticated.done() else "SASL"
-            error.args = (f"{error} (stage: {stage})", *error.args[1:])
+            hint = ""
+            if stage == "open" and self.options.vhost and self.remote is None:  # RabbitMQ hangs up without a reason
+                hint = f"; check that the virtual host {self.options.vhost!r} exists"
+            error.args = (f"{error}{hint} (stage: {stage})", *error.args[1:])
         if self.opened.done() and not self.offline:
             error = as_connection_lost(error)
         if self.failover is None or self.closed or self.failure is not None:

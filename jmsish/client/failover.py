@@ -15,10 +15,11 @@ from __future__ import annotations
 import logging
 import random
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from jmsish.client.second_login import find_second_login, is_refused_login
 from jmsish.errors import ConnectionLostError, InvalidClientIDError, JMSError, JMSSecurityError
 from jmsish.options import ConnectionTarget
 from jmsish.options.validators import INVALID_HOST_CHARACTER
@@ -71,6 +72,8 @@ class FailoverPolicy:
         self._redirects = 0
         self._connected_at: float | None = None
         self._fatal_error: JMSError | None = None
+        self._first_refusal: JMSError | None = None
+        """The error of the previous attempt, while a second login to the same broker follows it."""
 
     def _transition(self, event: str) -> None:
         self.state = _TRANSITIONS[self.state, event]
@@ -104,18 +107,25 @@ class FailoverPolicy:
         self.connects += 1
         self.current = self._remaining.popleft()
 
-    def on_failed(self, now: float, error: JMSError) -> None:
-        """Record that connecting to the current broker failed."""
+    def on_failed(self, now: float, error: JMSError, sasl_fallback: Sequence[str] = ()) -> None:
+        """Record that connecting to the current broker failed. ``sasl_fallback`` is the engine's."""
         self._transition("failed")
+        if (target := find_second_login(self.current, error, sasl_fallback)) is not None:
+            self._first_refusal = error
+            self._remaining.appendleft(target)
+            self.next_attempt_at = now
+            return
+        if self._first_refusal is not None and is_refused_login(error):
+            error = self._first_refusal  # the user most likely meant the certificate
+        self._first_refusal = None
         url = self.current.url
         level = logging.DEBUG if url in self._causes else logging.WARNING  # Warn once per broker and outage.
         _log.log(level, "could not connect to %s: %s", url, error)
         self._causes[url] = error
-        # Skip only a broker that itself rejected the credentials. An error without a scope was raised in this process,
-        # for example by a token callback, and is worth retrying.
+        # Skip only a broker that itself rejected the credentials. An error from a token callback is worth retrying.
         # A password function that has worked may return a valid password again once a rotation has finished.
         may_rotate = self.has_connected and callable(self.current.password)
-        if isinstance(error, JMSSecurityError) and error.scope is not None and not may_rotate:
+        if is_refused_login(error) and not may_rotate:
             self._refused[url] = error
         if isinstance(error, InvalidClientIDError) and not self.has_connected:
             self._give_up(error)
@@ -131,6 +141,7 @@ class FailoverPolicy:
             _log.warning("the connection was restored to %s", self.current.url)
         self.has_connected = True
         self._connected_at = now
+        self._first_refusal = None
 
     def update_server_list(self, properties: Mapping[Any, Any]) -> None:
         """Apply the server list in a broker's open properties, if there is one.

@@ -132,7 +132,7 @@ class ConnectionRecovery:
         if connection.interruption is None:  # The transport is intact, so nothing has been cleaned up yet.
             connection.interrupt(error)
         connection.engine.close()
-        self._failover.on_failed(connection.now, error)
+        self._failover.on_failed(connection.now, error, connection.engine.sasl_fallback)
         for session in connection.sessions:
             session.sends.wake_finished_waiters()  # A session's close waits for one attempt only.
 

@@ -206,6 +206,11 @@ class Engine(Endpoint):
         return self._handshake.ready
 
     @property
+    def sasl_fallback(self) -> tuple[str, ...]:
+        """The SASL mechanisms that a client can try on another connection, if this login is refused."""
+        return () if (client := self._handshake.client) is None else client.fallback
+
+    @property
     def remote_sasl_mechanisms(self) -> tuple[str, ...]:
         """The SASL mechanisms that the server offered; empty without SASL."""
         return self._handshake.offered

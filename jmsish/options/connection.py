@@ -100,7 +100,7 @@ class ConnectionOptions(ValidatedOptions):
     """Outcome beyond ``max_redeliveries``: ``"accepted"`` (which discards the message), ``"rejected"``, ``"released"``,
     ``"modified_failed"`` or ``"modified_failed_undeliverable"``."""
     vhost: str | None = option(None, VHOST)
-    """Virtual host to request. None sends the URL's host; an empty string sends nothing."""
+    """Virtual host to request. None sends the URL's path, or else its host; an empty string sends nothing."""
     connection_name: str | None = option(None, LABEL)
     """Name to show in the broker's list of connections, cut to 100 bytes. It need not be unique. Artemis shows it only
     if there is no client ID."""

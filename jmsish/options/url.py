@@ -132,13 +132,14 @@ def parse_url(
     ::
 
         vm://NAME                                     an embedded broker in this process
-        amqp://[user:password@]host[:port]            TCP
-        amqps://[user:password@]host[:port]           TLS; also amqp+ssl://
+        amqp://[user:password@]host[:port][/vhost]    TCP
+        amqps://[user:password@]host[:port][/vhost]   TLS; also amqp+ssl://
         amqpws://[user:password@]host[:port][/path]   WebSocket; also ws://
         amqpwss://[user:password@]host[:port][/path]  WebSocket over TLS; also wss://
         failover:(URL,URL,...)[?options]              reconnects; the parentheses are optional
 
-    Keyword arguments override the URL. In a failover list, a broker's own options override the shared ones.
+    Keyword arguments override the URL. In a failover list, a broker's own options override the shared ones. A path
+    that selects a virtual host must agree with any ``vhost`` option.
 
     Args:
         url: The URL. Percent-encode special characters in credentials and option values.
@@ -229,8 +230,10 @@ class _Parser:
         userinfo, has_userinfo, location = address.partition("://")[2].rpartition("@")
         authority, _, path = location.partition("/")
         endpoint = self._parse_authority(url, scheme, authority)
-        if "#" in location or (path and not scheme.startswith("amqpws")):
-            raise self._error(url, "it has a path or fragment; select a virtual host with ?amqp.vhost=NAME")
+        if "#" in location:
+            raise self._error(url, "it has a path or host with a fragment; write # as %23")
+        if path and scheme == "vm":
+            raise self._error(url, "it has a path; on vm://, select a virtual host with ?amqp.vhost=NAME")
         if not re.fullmatch(r"[!-~]*", path):
             raise self._error(url, "the path has a character that must be written as %XX")
         own_options = self._parse_broker_query(url, query)
@@ -245,12 +248,29 @@ class _Parser:
             if has_password:
                 values["password"] = self._unquote(url, password)
         values.update(self._keywords)
+        if path and not scheme.startswith("amqpws"):
+            values["vhost"] = self._parse_vhost(url, path, values.get("vhost"))
+            path = ""
         if misplaced := _take(values, FAILOVER_FIELDS):
             raise self._error(url, f"{min(misplaced)} requires a failover URL: failover:(amqp://host)?options")
         credentials = _take(values, CREDENTIALS)
         return ConnectionTarget(
             scheme=scheme, path=f"/{path}", **endpoint, **credentials, options=ConnectionOptions(**values)
         )
+
+    def _parse_vhost(self, url: str, path: str, option: object) -> object:
+        """Return the virtual host that a path names, as in RabbitMQ's URLs. ``path`` lacks its first slash."""
+        # These characters show a mistyped list or query, or a queue's address. A name may begin with a slash.
+        if re.search("[/,;&=]", path.removeprefix("/")):
+            advice = "start options with ?, and within the name write any of / , ; & = as %XX"
+            raise self._error(url, f"the path must be the name of one virtual host; {advice}")
+        name = self._unquote(url, path)
+        if option is None:
+            return name
+        if option not in (name, f"vhost:{name}"):  # The second form says that the broker is RabbitMQ.
+            value = "" if self._hide else f"={option!r}"
+            raise self._error(url, f"the path selects a virtual host, and contradicts vhost{value}; remove one of them")
+        return option
 
     def reject_tls_options(self, values: Mapping[str, Any], url: str) -> None:
         """Fail if TLS options are set for a plain connection, which the user would wrongly believe to be secure."""

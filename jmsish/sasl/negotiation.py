@@ -105,6 +105,8 @@ class SaslClient:
                 known = ", ".join(_BY_NAME)
                 raise ValueError(f"no such SASL mechanism: {', '.join(mechanisms)}; supported: {known}")
         self.mechanism: ClientMechanism | None = None
+        self.fallback: tuple[str, ...] = ()
+        """The mechanisms for another connection, if the server refuses the chosen one."""
 
     def usable(self) -> list[type[ClientMechanism]]:
         """Return the mechanisms that the credentials and options allow, in order of preference."""
@@ -129,10 +131,12 @@ class SaslClient:
         """Select the best of the offered mechanisms, or raise a ProtocolError that explains why none is usable."""
         if self.exposed and self.uses_cbs:
             raise _cleartext_error("cbs")
-        for mechanism in self.usable():
-            if mechanism.name in offered:
-                self.mechanism = mechanism(self.credentials)
-                return self.mechanism
+        if common := [mechanism for mechanism in self.usable() if mechanism.name in offered]:
+            # Beside a certificate, an empty password probably stands for none. But it may be the user's real one.
+            if common[0] is ExternalClient and self.credentials.password == "" and not self._explicit:
+                self.fallback = tuple(mechanism.name for mechanism in common[1:])
+            self.mechanism = common[0](self.credentials)
+            return self.mechanism
         unsafe = [
             mechanism.name
             for mechanism in self._candidates

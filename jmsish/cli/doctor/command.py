@@ -159,7 +159,7 @@ def _open_advice(error: JMSError) -> str:
     ):
         return "the broker did not complete the handshake; it may be overloaded or still starting"
     if "amqp:not-found" in text:
-        return "the virtual host does not exist; select one with --option amqp.vhost=NAME"
+        return "the virtual host does not exist; select one with the URL's path, or --option amqp.vhost=NAME"
     return ""
 
 

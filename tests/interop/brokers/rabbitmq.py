@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
+import trustme
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -199,6 +200,37 @@ class OAuthRabbitMQ(RabbitMQ):
         claims = {"sub": "shop", "aud": ["rabbitmq"], "scope": scopes, "exp": int(time.time()) + lifetime}
         content = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "issuer"}, claims))
         return (content + b"." + encode(self._key.sign(content, PKCS1v15(), SHA256()))).decode()
+
+
+class CertificateRabbitMQ(RabbitMQ):
+    """RabbitMQ 4 with a TLS listener, on which a client may log in as the common name of its certificate."""
+
+    name = "rabbitmq-certificates"
+    _plugins = "rabbitmq_management,rabbitmq_auth_mechanism_ssl"
+
+    def configure(self) -> None:
+        self.tls_port, self.ca = free_port(), self.folder / "ca.pem"
+        self._authority = trustme.CA()
+        self._authority.cert_pem.write_to_path(self.ca)
+        own = self.issue_certificate("localhost")
+        mechanisms = ("PLAIN", "AMQPLAIN", "EXTERNAL")
+        self._settings = (
+            f"listeners.ssl.1 = 127.0.0.1:{self.tls_port}",
+            f"ssl_options.cacertfile = {self.ca}",
+            f"ssl_options.certfile = {own}",
+            f"ssl_options.keyfile = {own}",
+            "ssl_options.verify = verify_peer",
+            "ssl_options.fail_if_no_peer_cert = false",
+            "ssl_cert_login_from = common_name",
+            *(f"auth_mechanisms.{number} = {name}" for number, name in enumerate(mechanisms, 1)),
+        )
+        super().configure()
+
+    def issue_certificate(self, name: str) -> Path:
+        """Return a file with a certificate and its key."""
+        path = self.folder / f"{name}.pem"
+        self._authority.issue_cert(name, common_name=name).private_key_and_cert_chain_pem.write_to_path(path)
+        return path
 
 
 class RabbitMQ3(_Node):

@@ -235,7 +235,17 @@ INVALID_URLS = [
     ("amqp://h:x", "from 1 to 65535"),
     ("amqp://h:", "from 1 to 65535"),
     ("amqp://::1", "in brackets"),
-    ("amqp://h/vhost", r"with \?amqp.vhost=NAME"),
+    ("vm://b/vhost", r"with \?amqp.vhost=NAME"),
+    ("amqp://h/shop/", "one virtual host"),
+    ("amqp://h/queues/orders", "one virtual host"),
+    ("amqp://h/shop&jms.prefetch=1", "start options with"),
+    ("amqp://a/shop,b:5672", "one virtual host"),
+    ("amqp://h/shop#eu", "write # as %23"),
+    ("amqp://h/%FF", "not valid UTF-8"),
+    ("amqp://h/" + "v" * 256, "the limit is 255"),
+    ("amqp://h/shop?amqp.vhost=other", "contradicts vhost='other'"),
+    ("amqp://h/shop?amqp.vhost=", "contradicts vhost=''"),
+    ("failover:(amqp://a/shop,amqp://b)?amqp.vhost=other", "contradicts vhost='other'"),
     ("amqpws://h/a b", "must be written as %XX"),
     ("amqpws://h/a#b", "has a path"),
     ("amqpw://h", "did you mean 'amqpws'"),
@@ -251,6 +261,44 @@ INVALID_URLS = [
 def test_invalid_url_is_rejected(url: str, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         parse_url(url)
+
+
+@pytest.mark.parametrize(
+    ("url", "vhost"),
+    [
+        ("amqps://u:p@h/shop", "shop"),
+        ("amqp+ssl://h:1/caf%C3%A9%2Feu?jms.prefetch=1", "café/eu"),
+        ("amqp://h/%2F", "/"),
+        ("amqp://h/%2f", "/"),
+        ("amqp://h//", "/"),
+        ("amqp://h//shop", "/shop"),
+        ("amqp://h/", None),
+        ("amqp://h/?amqp.vhost=shop", "shop"),
+        ("amqp://h/shop?amqp.vhost=shop", "shop"),
+        ("amqp://h/shop?amqp.vhost=vhost:shop", "vhost:shop"),
+        ("amqp://u:p/a@ss/word@h", None),
+    ],
+)
+def test_path_selects_the_virtual_host(url: str, vhost: str | None) -> None:
+    for target in (parse_url(url), parse_url(f"failover:({url})").targets[0], parse_url(f"failover:{url}").targets[0]):
+        assert (target.host, target.path, target.options.vhost) == ("h", "/", vhost)
+
+
+def test_websocket_path_is_no_virtual_host() -> None:
+    target = parse_url("wss://h/ws/amqp", vhost="shop")
+    assert (target.path, target.options.vhost, parse_url("ws://h/shop").options.vhost) == ("/ws/amqp", "shop", None)
+
+
+def test_each_broker_of_a_list_has_its_own_path() -> None:
+    target = parse_url("failover:(amqp://a/shop,amqp://b//,amqp://c)")
+    assert [each.options.vhost for each in target.targets] == ["shop", "/", None]
+
+
+def test_keyword_must_agree_with_the_path() -> None:
+    assert [parse_url("amqp://h/shop", vhost=each).options.vhost for each in ("shop", None)] == ["shop", "shop"]
+    with pytest.raises(ValueError, match="contradicts vhost='other'") as caught:
+        parse_url("amqp://u:hunter2@h/shop", vhost="other")
+    assert "hunter2" not in str(caught.value)
 
 
 def test_url_must_be_string() -> None:

@@ -274,6 +274,26 @@ async def test_client_certificate_login(api: Api, files: Path) -> None:
 
 @pytest.mark.slow
 @tcp_only
+@pytest.mark.parametrize("form", ["amqps://{}@localhost:{}", "failover:(amqps://{}@localhost:{})"])
+async def test_user_without_a_password_logs_in_by_certificate_or_else_empty_password(
+    api: Api, files: Path, form: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    def authenticate(mechanism: str, response: bytes) -> str | None:
+        return "bob" if response == b"\0bob\0" else None
+
+    api.start_broker(authenticator=authenticate)
+    endpoint = Endpoint(api, "tls", files).listen(client_ca=str(files / "ca.pem"))
+    tls = {"tls_ca": str(files / "ca.pem"), "tls_certificate": str(files / "client.pem")}
+    for user in ("alice", "alice:", "bob:"):
+        await api.connect(form.format(user, endpoint.listener.port), **tls)
+    assert sorted(map(str, endpoint.identities())) == ["alice", "alice", "bob"]
+    assert "could not connect" not in caplog.text
+    with pytest.raises(jmsish.JMSSecurityError, match="EXTERNAL failed for user 'eve'"):
+        await api.connect(form.format("eve:", endpoint.listener.port), **tls)
+
+
+@pytest.mark.slow
+@tcp_only
 async def test_password_takes_precedence_over_certificate(api: Api, files: Path) -> None:
     api.start_broker(config={"users": {"bob": {"password": "secret"}}})
     endpoint = Endpoint(api, "tls", files).listen(client_ca=str(files / "ca.pem"))
