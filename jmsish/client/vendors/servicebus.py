@@ -115,8 +115,8 @@ VENDOR = Vendor(
     refusal_hint=session_hint,
     transaction_scope=lambda: TransactionScope().add,
     needs_data_body=True,
-    # The second comes with "please retry the operation", and the service's own SDKs do.
-    busy_conditions=("com.microsoft:server-busy", "amqp:internal-error"),
+    # The service's own SDKs retry all of these, and the last comes with "please retry the operation".
+    busy_conditions=("com.microsoft:server-busy", "com.microsoft:timeout", "amqp:internal-error"),
     requeue_refusal="Service Bus may drop a copy as a duplicate, because it has the same ID",
     max_transaction_messages=100,  # From Microsoft's list of Service Bus quotas; untested.
 )

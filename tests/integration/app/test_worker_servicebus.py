@@ -128,8 +128,9 @@ def test_clock_that_is_ahead_of_the_services_gives_up_no_message(app, service, c
     [
         AmqpError("com.microsoft:server-busy", "The request was terminated because the entity is being throttled."),
         AmqpError("amqp:internal-error", "The service was unable to process the request; please retry the operation."),
+        AmqpError("com.microsoft:timeout", "The operation did not complete within the allotted timeout."),
     ],
-    ids=["busy", "internal"],
+    ids=["busy", "internal", "timeout"],
 )
 def test_throttling_is_a_pause(service, worker, error):
     answers, calls = [ACCEPTED, *[Rejected(error)] * 6], []
