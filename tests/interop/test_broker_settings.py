@@ -147,3 +147,29 @@ class TestExpiredDeadLetter:
         with worker:
             wait_until(lambda: worker.health.processed, "the handler")
         assert bodies == ["late"]
+
+
+@on_brokers("classic")
+@pytest.mark.parametrize(
+    ("length", "arguments", "shown", "warning"),
+    [
+        (500, [], 400, "maxBrowsePageSize"),
+        (500, ["-n", "450"], 400, "maxBrowsePageSize"),
+        (500, ["-n", "400"], 400, None),
+        (399, [], 399, None),
+        (300, ["--selector", "n >= 200"], 0, "may have more matches"),
+        (200, ["--selector", "n >= 190"], 10, None),
+    ],
+)
+def test_browse_says_when_classic_may_have_stopped(
+    server, queue, connection, capsys, length, arguments, shown, warning
+):
+    session = connection.create_session(transacted=True)
+    producer = session.create_producer(queue)
+    for number in range(length):
+        producer.send(str(number), properties={"n": number})
+    session.commit()
+    assert main(["browse", server.url, queue.name, *arguments]) == 0
+    output, errors = capsys.readouterr()
+    assert len(output.splitlines()) == shown
+    assert warning in errors if warning else errors == ""

@@ -21,6 +21,10 @@ from jmsish.cli.queue_scan import browse_by_scan, needs_scan
 from jmsish.codec.message import Reader
 from jmsish.message import decode_message
 
+# Classic's defaults for maxBrowsePageSize and maxPageSize.
+_CLASSIC_BROWSE_LIMIT = 400
+_CLASSIC_PAGE_SIZE = 200
+
 EPILOG = """\
 examples:
   jmsish browse amqp://localhost orders                 the bodies, first to last
@@ -34,6 +38,7 @@ Browsing does not change delivery counts. By default, it shows the messages that
 It includes expired messages that the broker still holds, and says how many there are.
 --delayed and --acquired need the bundled broker and permission to use its management node.
 On the bundled broker a missing queue is an error; other brokers may create it automatically.
+ActiveMQ Classic can stop at 400 messages, or earlier with a selector. The command then says so on standard error.
 
 RabbitMQ 4 cannot browse, so the command receives the messages and returns them, which flags them as redelivered.
 A quorum queue counts that toward its delivery limit, so it must have been declared with x-delivery-limit=-1, and no
@@ -83,8 +88,29 @@ def read_messages(
     elif needs_scan(connection):
         yield from browse_by_scan(connection, queue, arguments.selector, arguments.count)
     else:
+        count = 0
         with connection.create_session().create_browser(queue, arguments.selector) as browser:
-            yield from islice(browser, arguments.count)
+            for message in islice(browser, arguments.count):
+                count += 1
+                yield message
+        if count != arguments.count and connection.metadata.profile.name == "activemq":
+            warn_of_classic_pages(connection, queue, arguments.selector, count)
+
+
+def warn_of_classic_pages(connection: jmsish.Connection, queue: jmsish.Queue, selector: str | None, count: int) -> None:
+    """Say so if ActiveMQ Classic may have ended a browse early. The broker itself gives no sign of that."""
+    if count == _CLASSIC_BROWSE_LIMIT:
+        print_error(
+            f"{queue} may have more messages: ActiveMQ Classic can stop at its maxBrowsePageSize, "
+            f"which is {_CLASSIC_BROWSE_LIMIT} by default"
+        )
+    elif selector:
+        with connection.create_session().create_browser(queue) as browser:
+            is_long = next(islice(browser, _CLASSIC_PAGE_SIZE, None), None) is not None
+        if is_long:
+            print_error(
+                f"{queue} may have more matches: ActiveMQ Classic can apply a selector to only the first messages"
+            )
 
 
 def write_with_reason(message: jmsish.Message, queue: jmsish.Queue) -> None:
