@@ -13,6 +13,7 @@ from jmsish.app.handlers import Handler
 from jmsish.app.listener_state import ListenerState
 from jmsish.app.middleware import InboxMiddleware, Middleware, Pipeline
 from jmsish.app.policy import RetryPolicy
+from jmsish.app.unrouted_sends import UnroutedSends
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message
 
@@ -135,6 +136,7 @@ class Listener:
         self.name = name
         self.facts = facts
         self.error_names: set[str] = set()
+        self.unrouted = UnroutedSends(name)
         self.settings = settings
         self.policy = settings.policy
         self.pipeline = Pipeline(handler, settings.middleware)
