@@ -9,7 +9,7 @@ from contextvars import copy_context
 from functools import partial
 
 from jmsish._api.deadline import Deadline
-from jmsish.aio.concurrency import Semaphore, Task
+from jmsish.aio.concurrency import Lock, Semaphore, Task
 from jmsish.aio.connection import Connection, connect
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
@@ -68,7 +68,9 @@ class SharedConnection:
         self.on_lost: Callable[[Connection, JMSError], None] | None = None
         self._on_demand = on_demand
         self._connection: Connection | None = None
-        self._connecting = Semaphore(1)
+        # A template's callers keep their order. A worker's units have none, and handing the lock to each in turn would
+        # take ever longer while those before it work off a backlog.
+        self._connecting = Semaphore(1) if on_demand else Lock()
         self._attempt = _Attempt()
         self._background: _BackgroundAttempt | None = None
         self._closed = self._is_released = False

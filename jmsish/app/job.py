@@ -157,7 +157,7 @@ class Job:
     def has_lost_lock(self) -> bool:
         return self._redelivery.has_locks and self._redelivery.has_lost_lock(self.delivery)
 
-    def admit(self, retry_queue: Destination | None) -> None:
+    def admit(self, retry_queue: Destination | None, now: float) -> None:
         """Restore what a copy says about its original, and set ``backoff`` if it has arrived early.
 
         If no handler may see it, this prepares its dead letter.
@@ -181,6 +181,8 @@ class Job:
         if self._redelivery.has_locks:  # it can come back at any time, and this process has then not crashed
             self._loss_count = -1  # no loss need lie between the two deliveries
             self.remember()
+        if progress.retry_at is not None:
+            self.backoff, progress.retry_at = max(progress.retry_at - now, 0), None
         if progress.refusal is not None:
             self._take_over_refusal()
         if self.check_earlier_decision():

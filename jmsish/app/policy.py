@@ -161,6 +161,8 @@ class Progress:
     pauses = 0
     paused_at: float | None = None
     """When the current pause began, on the worker's clock."""
+    retry_at: float | None = None
+    """When the next try is due, on the worker's clock, if the failure itself has sent the message back."""
     dead_letter: Decision | None = None
     """The decision to dead-letter the message, which still holds if it comes back."""
 
@@ -270,6 +272,14 @@ class RetryPolicy:
         if not removal.is_final and progress.attempts:  # another attempt follows, so keep its backoff
             delay = max(delay, self.delay(progress.attempts), min(_MIN_EXTRA_ATTEMPT_DELAY, self.max_backoff))
         return Decision(Action.PAUSE, failure.error, delay)
+
+    @property
+    def can_afford_crash(self) -> bool:
+        """Whether a message that has lost one delivery to a crash still reaches its handler, and keeps a retry.
+
+        With ``max_attempts=1``, there is no retry to lose.
+        """
+        return self.max_deliveries > 1 and self.max_attempts != 2
 
     def is_refused_too_often(self, progress: Progress, delivery_count: int) -> bool:
         """Return whether to give up on a message whose commits use up the deliveries that its broker allows."""

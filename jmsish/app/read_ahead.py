@@ -4,15 +4,21 @@ Artemis ties each group to one consumer, and stops at the first message whose co
 is no remedy: Artemis would spend it on new groups too, and tie them to a busy unit while others are idle. So a busy
 unit asks for a message only while another one is waiting in vain, and with a drain, which leaves no credit behind. What
 it gets then is the message at which the queue has stopped.
+
+A request can also cross a burst on its way, and catch the first message of a new group. Artemis then ties that group to
+the busy unit for good, so after such a catch the unit asks only rarely.
 """
 
 from __future__ import annotations
 
-from jmsish.app.returns import is_grouped
+from collections import OrderedDict
+
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.held import read_group
 from jmsish.engine.delivery import Delivery
 
 MAX_UNREAD = 32
+_MAX_KNOWN_GROUPS = 1000
 _EAGER_CHECKS = 10  # after this many without a message, only one in this many asks, because a quiet queue is likelier
 
 
@@ -22,9 +28,14 @@ class GroupReadAhead:
     def __init__(self, consumer: ClientConsumer) -> None:
         self._consumer = consumer
         self._checks = 0
+        self._groups: OrderedDict[str, None] = OrderedDict()  # those that are tied to the consumer, last used last
 
-    def on_grouped_message(self) -> None:
+    def on_grouped_message(self, group: str) -> None:
         self._consumer.declines = self._declines
+        self._groups.pop(group, None)
+        self._groups[group] = None
+        if len(self._groups) > _MAX_KNOWN_GROUPS:
+            self._groups.popitem(last=False)
 
     def make_room(self) -> None:
         """Ask for one more message, if the unit has groups and no credit, and has not read too far ahead."""
@@ -46,4 +57,9 @@ class GroupReadAhead:
         consumer = self._consumer
         self._checks = 0
         is_extra = delivery.link.drain and consumer.drain.future is None and consumer.waiter is None
-        return is_extra and not delivery.is_presettled and not is_grouped(consumer, delivery)
+        if not is_extra:
+            return False
+        group = read_group(consumer, delivery)
+        if group not in self._groups:  # the queue had not stopped, so the request has crossed a burst
+            self._checks = _EAGER_CHECKS
+        return group is None and not delivery.is_presettled

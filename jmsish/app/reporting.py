@@ -121,6 +121,16 @@ class Reporter:
             _log.warning("will retry: %s", problem)
         self.problem = problem
 
+    def on_oversized_message(self, limit: int | None, seconds: float) -> None:
+        text = (
+            "%s has a message of more than max_message_size, %s bytes, so its listener stops for %g s. Raise the limit "
+            "or remove the message, and then restart the worker. The broker may delete a message that keeps coming back"
+        )
+        _log.error(text, self._source, limit, seconds)
+
+    def on_waiting_for_oversized_message(self) -> None:
+        self.problem = f"cannot consume from {self._source}: it has a message of more than max_message_size"
+
     def on_suspect(self) -> None:
         if self._source not in self._troubles.isolated:
             self._troubles.isolated.add(self._source)

@@ -152,6 +152,8 @@ class ClientProducer(LinkOwner):
         trace = session.connection.trace
         if trace is not None:
             trace.log_message("sent", payload, self.destination)
+        if len(payload) > session.largest_send:
+            session.largest_send = len(payload)
         if controller is None:
             link.send(payload, context=context)
         else:

@@ -58,6 +58,10 @@ class ClientSession:
         self.ended: Future[None] = StepFuture()
         self.is_established = False
         """Whether the call that creates the session has finished. Until then, it handles the broker's responses."""
+        self.largest_send = 0
+        """The size in bytes of the largest message that the session has sent."""
+        self.has_oversized_send = False
+        """Whether the broker has closed the connection, most probably because of `largest_send`."""
         self.ends_with_connection = False
         """A failover does not restore the session, because its owner replaces it."""
         self.reconnect_waiter = ReconnectWaiter("session")

@@ -15,7 +15,7 @@ from jmsish.client.errors import copy_error
 from jmsish.client.recovery import wait_for_any_broker
 from jmsish.destination import Destination
 from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError, OperationTimeoutError
-from jmsish.sync.concurrency import Semaphore, Task
+from jmsish.sync.concurrency import Lock, Semaphore, Task
 from jmsish.sync.connection import Connection, connect
 from jmsish.sync.producer import MessageProducer
 from jmsish.sync.session import Session
@@ -69,7 +69,9 @@ class SharedConnection:
         self.on_lost: Callable[[Connection, JMSError], None] | None = None
         self._on_demand = on_demand
         self._connection: Connection | None = None
-        self._connecting = Semaphore(1)
+        # A template's callers keep their order. A worker's units have none, and handing the lock to each in turn would
+        # take ever longer while those before it work off a backlog.
+        self._connecting = Semaphore(1) if on_demand else Lock()
         self._attempt = _Attempt()
         self._background: _BackgroundAttempt | None = None
         self._closed = self._is_released = False

@@ -9,7 +9,7 @@ from contextvars import ContextVar
 from functools import partial
 
 from jmsish._util.time import monotonic
-from jmsish.aio.concurrency import Event, Semaphore, Task
+from jmsish.aio.concurrency import Event, Lock, Task
 from jmsish.aio.pool import SharedConnection
 from jmsish.aio.worker.client import Client, close_without_waiting, has_output, may_use_broker
 from jmsish.aio.worker.sender import SharedSender
@@ -51,23 +51,24 @@ class UnitSupervisor:
         self.clock = clock
         self.timeout = settings.timeout
         self.isolation = Isolation(settings.timeout)
-        self.preparation_lock = Semaphore(1)
+        self.preparation_lock = Lock()
         self.units: list[Unit] = []
         self._tasks: list[Task] = []
+        self._have_started = Event()
         self._background: list[Task] = []
         self._has_checked_sessions = False
         self._troubles = {dispatcher: Troubles() for dispatcher in dispatchers}
-        locks: dict[Source, Semaphore] = {}
+        locks: dict[Source, Lock] = {}
         for dispatcher in dispatchers:
             for listener in dispatcher.listeners.values():
                 for inbox in listener.inboxes:
                     inbox._on_start(listener.facts)
-            lock = locks.setdefault(dispatcher.source, Semaphore(1))
+            lock = locks.setdefault(dispatcher.source, Lock())
             subscriber = Subscriber(dispatcher, dispatcher.source, lock, has_peers, self.timeout)
             self._add_source(subscriber, dispatcher.flow.concurrency)
             if dispatcher.retry_queue is not None and dispatcher.retry_queue != dispatcher.source.destination:
                 retries = Source(dispatcher.retry_queue)
-                self._add_source(Subscriber(dispatcher, retries, Semaphore(1), False, self.timeout), 1)
+                self._add_source(Subscriber(dispatcher, retries, Lock(), False, self.timeout), 1)
         self._subscribers = [unit.subscriber for unit in self.units if unit.index == 0]
         self._ranks: dict[bool, dict[tuple[Subscriber, int], int]] = {}
         self.task = Task(self._run, "jmsish worker")
@@ -180,6 +181,13 @@ class UnitSupervisor:
     def _start(self, unit: Unit) -> None:
         self._tasks.append(Task(partial(self._run_unit, unit), unit.name))
 
+    def _start_all(self) -> None:
+        try:
+            for unit in self.units[:]:
+                self._start(unit)
+        finally:
+            self._have_started.set()
+
     def _start_optional(self, function: Callable[[], Awaitable[None]], name: str) -> None:
         with suppress(RuntimeError):  # the process is out of threads
             self._background.append(Task(function, name))
@@ -188,8 +196,7 @@ class UnitSupervisor:
         try:
             await self.ready.wait()
             try:
-                for unit in self.units[:]:
-                    self._start(unit)
+                self._start_all()
                 while not await self.stopping.wait(SLOW_HANDLER_SECONDS):
                     self._watch()
             except Exception as error:  # the process is out of threads, for example
@@ -249,6 +256,7 @@ class UnitSupervisor:
     async def _run_unit(self, unit: Unit) -> None:
         _current_supervisor.set(self)
         try:
+            await self._have_started.wait()  # starting a thread takes far longer beside others that are at work
             await unit.run()
         except BaseException as error:
             self._fail(error)

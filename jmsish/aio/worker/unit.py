@@ -23,7 +23,7 @@ from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
 from jmsish._util.time import monotonic
-from jmsish.aio.concurrency import Event, HandlerRunner, Semaphore, call_observer
+from jmsish.aio.concurrency import Event, HandlerRunner, Lock, call_observer
 from jmsish.aio.pool import SharedConnection
 from jmsish.aio.worker.client import Client
 from jmsish.aio.worker.committer import AcknowledgingCommitter, Committer, TransactedCommitter
@@ -82,7 +82,7 @@ class Shared(Protocol):
     clock: Clock
     timeout: float
     isolation: Isolation
-    preparation_lock: Semaphore
+    preparation_lock: Lock
 
     def add_retry_unit(self, previous: Unit) -> None: ...
 
@@ -149,7 +149,7 @@ class Unit:
         batch.begin(monotonic())
         while job.history is FIRST_DELIVERY or not (job.history.is_suspect or self._must_fetch_before(job)):
             if self._read_ahead is not None and job.group is not None:
-                self._read_ahead.on_grouped_message()
+                self._read_ahead.on_grouped_message(job.group)
             receiver.set_prefetch(batch.on_message(job.history.max_held, receiver.prefetch))
             if job.history is not FIRST_DELIVERY or self._checks_first_deliveries or receiver.held.has_locks:
                 await self._admit(job)
@@ -207,7 +207,7 @@ class Unit:
         if self._adds_retry_unit:
             self._adds_retry_unit = False
             self._shared.add_retry_unit(self)
-        job.admit(self._dispatcher.retry_queue)
+        job.admit(self._dispatcher.retry_queue, self._now())
         if job.has_lost_lock:  # while it was unread
             await self._settle(keep=job)
             raise Abandoned
@@ -482,6 +482,7 @@ class Unit:
         with closing(self._runner):
             while not self._is_stopping():
                 try:
+                    await self._wait_for_oversized_message()
                     await self._consume()
                 except Abandoned:
                     pass
@@ -500,9 +501,17 @@ class Unit:
                     await self._shared.stopping.wait(self._shared.clock.to_reconnect_delay(delay, is_first))
         self.reporter.resume()
 
+    async def _wait_for_oversized_message(self) -> None:
+        """Stay away from the source for a while after a message above ``max_message_size`` has ended a consumer."""
+        while (until := self.subscriber.oversize_backoff.until) > self._now():
+            self.reporter.on_waiting_for_oversized_message()
+            self.started.set()
+            await self._sleep(until, ends_with_consumer=False)
+
     async def _consume(self) -> None:
         shared = self._shared
         self._has_lost_consumer = False
+        subscribed_at = self._now()
         client = Client(await shared.connection.get())
         receiver = self._receiver = await self.subscriber.open(client, shared.has_session(self, client))
         transacted = self.subscriber.transacted
@@ -517,7 +526,9 @@ class Unit:
         max_prefetch = client.profile.default_prefetch
         self._batch = BatchSizer(self._dispatcher.flow, self._state, transacted, max_prefetch, shares_commits)
         stalls_on_groups = self._batch.yields_to_others and client.vendor.stalls_on_groups and client.core.is_direct
-        self._read_ahead = receiver.create_read_ahead() if stalls_on_groups else None
+        # A crash counts against every message that has been read ahead.
+        can_afford_crash = all(each.policy.can_afford_crash for each in self._dispatcher.listeners.values())
+        self._read_ahead = receiver.create_read_ahead() if stalls_on_groups and can_afford_crash else None
         try:
             await self._prepare(client)
             while not self._is_stopping():
@@ -525,6 +536,7 @@ class Unit:
             await self._process_last()
         finally:
             self._has_lost_consumer = receiver.consumer.is_closed
+            self._check_for_oversize(client, subscribed_at)
             self._state.permits.end_call(self, self._now())
             self._isolation.leave(self, self._now())
             self._committer.abandon_sends()
@@ -534,6 +546,18 @@ class Unit:
                 if job.has_lost_lock:
                     self.reporter.on_lost_lock(job)
             self.close_timed_out = not await receiver.close([job.delivery for job in unfinished])
+
+    def _check_for_oversize(self, client: Client, subscribed_at: float) -> None:
+        """Prevent an endless loop if a message that is too large, received or sent, has ended the consumer."""
+        now = self._now()
+        if self._receiver.has_oversized_message:
+            if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, now)) is not None:
+                self.reporter.on_oversized_message(client.options.max_message_size, seconds)
+        elif (oversized := self._committer.find_oversized_send()) is not None and oversized[0] in self._jobs:
+            job, error = oversized
+            job.record_send_error(error)
+            self._decide(job)
+            job.progress.retry_at = None if job.backoff is None else now + job.backoff
 
     async def _prepare(self, client: Client) -> None:
         subscriber = self.subscriber

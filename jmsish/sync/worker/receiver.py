@@ -21,6 +21,7 @@ from jmsish.client.errors import error_for_outcome
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.shared_consumer import Redelivery, SharedConsumer
+from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, TransactionRolledBackError
 from jmsish.message import Message
@@ -175,6 +176,21 @@ class Receiver:
     def has_ended(self) -> bool:
         """Whether the consumer has failed, or other units have left it and wait for this one to do so."""
         return self._core.failure is not None
+
+    @property
+    def has_oversized_message(self) -> bool:
+        """Whether a message above ``max_message_size`` has ended the consumer."""
+        failure = self._core.failure
+        has_limit = self._core.session.connection.options.max_message_size is not None
+        return has_limit and failure is not None and failure.condition == MESSAGE_SIZE_EXCEEDED
+
+    @property
+    def largest_send(self) -> int:
+        return self._core.session.largest_send
+
+    @property
+    def has_oversized_send(self) -> bool:
+        return self._core.session.has_oversized_send
 
     def read_awaited_arrival(self) -> object:
         """Return the future for which ``receive`` waits, or None if it has something to do."""

@@ -1,5 +1,6 @@
 """How the units of a listener's concurrency divide its messages, with and without transactions."""
 
+import asyncio
 import threading
 import time
 from collections import Counter
@@ -7,6 +8,7 @@ from collections import Counter
 import pytest
 
 import jmsish
+import jmsish.aio
 from jmsish.client.vendors.rabbitmq.returns import MAX_RETURNS, RETURNS
 from jmsish.codec.message import ReceivedMessage, encode_message
 from jmsish.message import message_from
@@ -392,3 +394,23 @@ def test_concurrency_on_a_fully_qualified_topic_is_refused_where_it_would_duplic
     worker.listener("topic://news::billing", concurrency=2)(lambda message: None)
     with pytest.raises(jmsish.UnsupportedFeatureError, match="ordinary topic on this broker"):
         worker.start()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("batch_size", [1, "shared"])
+def test_asyncio_worker_starts_without_working_off_its_backlog(broker, batch_size):
+    with jmsish.JMSTemplate(broker.url) as jms, jms.transaction() as transaction:
+        for _ in range(2000):
+            transaction.send("in", "order")
+
+    async def start(url):
+        worker, calls = jmsish.aio.Worker(url), []
+
+        @worker.listener("in", concurrency=100, batch_size=batch_size)
+        async def handle(body: str):
+            calls.append(body)
+
+        async with worker:
+            return len(calls)
+
+    assert asyncio.run(start(broker.listen().url)) < 1000

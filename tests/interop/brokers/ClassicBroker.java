@@ -16,7 +16,8 @@ import org.apache.activemq.store.kahadb.KahaDBPersistenceAdapter;
 /**
  * Runs ActiveMQ Classic. Arguments: AMQP port, OpenWire port, data folder, and the capacity of the "full." queues in
  * messages. Without a capacity, the broker keeps its default settings, and so blocks the senders of a full
- * "blocked." queue. The system property "scheduler" enables the scheduler alone.
+ * "blocked." queue. The system property "scheduler" enables the scheduler alone. The property "limitedPort" is that of
+ * a second AMQP connector, which limits a message to 10 MiB, as the sample configuration of recent releases does.
  */
 public class ClassicBroker {
     /** Allows everything except sending to "forbidden." queues and creating "missing." queues. */
@@ -55,6 +56,7 @@ public class ClassicBroker {
             amqp += "?transport.transformer=jms&transport.tcpNoDelay=true";
         }
         broker.addConnector(amqp);
+        broker.addConnector("amqp://127.0.0.1:" + System.getProperty("limitedPort") + "?wireFormat.maxFrameSize=10485760");
         broker.addConnector("tcp://127.0.0.1:" + arguments[1]);
         broker.start();
         broker.waitUntilStarted();

@@ -22,12 +22,14 @@ class Classic(Server):
 
     def configure(self) -> None:
         self.openwire_port = free_port()
+        self.limited_port = free_port()
         (self.folder / "data").mkdir(exist_ok=True)
 
     def command(self) -> list[str]:
         class_path = fetch.classic(Path(__file__).with_name("ClassicBroker.java"))
         arguments = [str(self.port), str(self.openwire_port), str(self.folder / "data"), *self._arguments]
-        return [*fetch.JAVA, *self._java_options, "-cp", class_path, "ClassicBroker", *arguments]
+        options = [f"-DlimitedPort={self.limited_port}", *self._java_options]
+        return [*fetch.JAVA, *options, "-cp", class_path, "ClassicBroker", *arguments]
 
 
 class DefaultClassic(Classic):

@@ -6,6 +6,7 @@ from collections import Counter
 import pytest
 
 import jmsish
+import jmsish.aio.worker.unit
 from tests.interop.brokers.artemis import Artemis
 from tests.interop.loss.test_worker_causes import Flow, numbers
 from tests.interop.support import TIMEOUT, drain_queue, on_brokers, slow
@@ -109,6 +110,26 @@ def test_new_groups_are_not_tied_to_a_stuck_unit(open_shop):
     for count, customer in enumerate(CUSTOMERS[1:], 1):
         shop.send("new", customer)
         wait_for(lambda count=count: shop.count("new") == count)
+
+
+@on_brokers("artemis")
+@pytest.mark.parametrize(
+    ("options", "reads_ahead"), [({"max_deliveries": 1}, False), ({"max_attempts": 2}, False), ({}, True)], ids=str
+)
+def test_nothing_is_read_ahead_that_a_crash_would_cost_too_much(open_shop, options, reads_ahead, monkeypatch):
+    checks = []
+    for unit in {jmsish.sync.worker.unit.Unit, jmsish.aio.worker.unit.Unit}:
+        monkeypatch.setattr(unit, "make_room", lambda self, call=unit.make_room: checks.append(call(self)))
+    shop = open_shop(**options)
+    shop.get_stuck()
+    for _ in range(10):
+        shop.send("later", CUSTOMERS[0])
+    checks.clear()
+    wait_for(lambda: len(checks) >= 8 * 5)
+    if reads_ahead:
+        wait_for(lambda: shop.jms.queue_info(shop.queue).acquired > 2)
+    else:  # the running message, and the usual prefetch of one
+        assert shop.jms.queue_info(shop.queue).acquired <= 2
 
 
 @on_brokers("artemis")

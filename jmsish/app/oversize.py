@@ -1,0 +1,35 @@
+"""Decides when a listener subscribes again after a message above ``max_message_size``. No I/O, no clock.
+
+Such a message ends the consumer, returns to its queue, and is the first that the next consumer gets. A quorum queue of
+RabbitMQ deletes it after 20 returns. The waits therefore grow so fast that one process causes five returns in the first
+half hour, and two in each further hour.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+
+_FIRST_WAIT_SECONDS = 5.0
+_GROWTH = 5
+_MAX_WAIT_SECONDS = 1800.0
+
+
+class OversizeBackoff:
+    """The wait of all units that read one source. Any thread may call it."""
+
+    def __init__(self) -> None:
+        self.until = -math.inf
+        """No unit subscribes before this time."""
+        self._seconds = 0.0
+        self._lock = threading.Lock()
+
+    def on_oversized_message(self, subscribed_at: float, now: float) -> float | None:
+        """Begin the next wait, and return its length. Return None if another unit has begun it already."""
+        with self._lock:
+            if subscribed_at < self.until:
+                return None
+            is_same_trouble = now - self.until < _MAX_WAIT_SECONDS
+            self._seconds = min(_GROWTH * self._seconds, _MAX_WAIT_SECONDS) if is_same_trouble else _FIRST_WAIT_SECONDS
+            self.until = now + self._seconds
+            return self._seconds

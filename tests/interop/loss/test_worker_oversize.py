@@ -1,0 +1,100 @@
+"""A message that is too large, sent or received, puts the worker into no endless loop."""
+
+import threading
+from collections import Counter
+
+import pytest
+
+from tests.interop.support import TIMEOUT, fill, on_brokers, slow
+from tests.support.app import blocking_api, run_until, take, take_bodies, wait_for
+from tests.support.worker_time import WorkerTime
+
+MIB = 1 << 20
+
+
+@pytest.fixture(params=["sync", *slow("aio")])
+def app(request):
+    with blocking_api(request.param) as api:
+        yield api
+
+
+@on_brokers("classic-defaults")
+@pytest.mark.parametrize(
+    ("url", "options"), [("{}", {}), ("failover:({})", {"concurrency": 3}), ("{}", {"batch_size": 10})], ids=str
+)
+def test_send_that_closes_the_connection_uses_an_attempt(server, app, url, options):
+    source, target, dead = (server.create_queue() for _ in range(3))
+    worker, calls = app.Worker(url.format(f"amqp://127.0.0.1:{server.limited_port}")), Counter()
+
+    @worker.listener(source, dead_letter=dead, max_attempts=2, backoff=0.01, **options)
+    def render(body: str, context):
+        calls[body] += 1
+        context.send(target, bytes(11 * MIB) if body == "huge" else body)
+
+    fill(server.url, source, ["first", "huge", "last"])
+    with worker:
+        [letter] = take(server.url, dead)
+        assert sorted(take_bodies(server.url, target, 2)) == ["first", "last"]
+    assert (letter.body, letter.properties["jmsish_attempts"], worker.health.failures) == ("huge", 2, 2)
+    assert "maxFrameSize" in letter.properties["jmsish_error"]
+    assert calls["huge"] == 2 or options  # another unit may get the redelivery before the failure is recorded
+
+
+@on_brokers("classic-defaults")
+def test_smaller_send_beside_it_is_not_blamed(server, app):
+    sources = {size: server.create_queue() for size in (9, 11)}
+    target, dead = server.create_queue(), server.create_queue()
+    worker, together = app.Worker(f"amqp://127.0.0.1:{server.limited_port}"), threading.Barrier(2)
+
+    def render(body: str, context):
+        if not context.message.jms_redelivered:
+            together.wait(TIMEOUT)
+        context.send(target, bytes(int(body) * MIB))
+
+    for size, source in sources.items():
+        worker.listener(source, dead_letter=dead, max_attempts=1)(render)
+        fill(server.url, source, [str(size)])
+    with worker:
+        assert (take_bodies(server.url, dead), len(take_bodies(server.url, target)[0])) == (["11"], 9 * MIB)
+    assert worker.health.failures == 1
+
+
+@on_brokers("classic-defaults")
+def test_send_that_closes_the_connection_keeps_its_backoff(server, app):
+    source, worker, calls = server.create_queue(), app.Worker(f"amqp://127.0.0.1:{server.limited_port}"), []
+    time = WorkerTime(worker)
+
+    @worker.listener(source, backoff=600, max_backoff=600)
+    def render(body: str, context):
+        calls.append(time.now())
+        if context.attempt == 1:
+            context.send(server.create_queue(), bytes(11 * MIB))
+
+    fill(server.url, source, ["huge"])
+    with worker:
+        wait_for(lambda: (idle := time.read_idle()) and idle.until == 600)
+        time.jump_to(600)
+        wait_for(lambda: worker.health.processed)
+    assert calls == [0, 600]
+
+
+@on_brokers("rabbitmq:quorum", *slow("artemis", "classic-defaults"))
+@pytest.mark.parametrize("concurrency", [1, 3])
+def test_message_above_max_message_size_is_still_there_after_half_an_hour(server, app, concurrency, caplog):
+    source = server.create_queue()
+    worker = app.Worker(server.url, max_message_size=20_000)
+    worker.listener(source, concurrency=concurrency)(lambda message: None)
+    time, waits = WorkerTime(worker), []
+    fill(server.url, source, [bytes(60_000)])
+    with worker:
+        while time.now() < 1800:
+            until = wait_for(lambda: (idle := time.read_idle()) and idle.until < 1e9 and idle.until)
+            assert not worker.health and "max_message_size" in worker.health.problem
+            waits.append(until - time.now())
+            if until > 1800:
+                break
+            time.jump_to(until)
+    assert waits == [5, 25, 125, 625, 1800] and caplog.text.count("Raise the limit or remove the message") == 5
+    successor = app.Worker(server.url)
+    successor.listener(source, max_deliveries=19)(lambda message: None)
+    run_until(successor, processed=1)
