@@ -69,6 +69,10 @@ class BaseConsumer:
         """
         return _NO_SPAN
 
+    def _processing_list(self, messages: list[Message]) -> AbstractContextManager[object]:
+        """Do the same as ``processing`` for several messages that are processed together."""
+        return _NO_SPAN
+
     def _record_receive(self, started: int, message: Message | None, error: BaseException | None) -> None:
         """Record a receive that began at ``started``, in nanoseconds since the epoch, if tracing is enabled."""
 

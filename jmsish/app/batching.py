@@ -4,7 +4,7 @@
     before the first message, and in isolation                     0
     the listener has a prefetch                                    that
     ungrouped single messages that another unit could take         0, and the next one is requested with the commit
-    otherwise                                                      the batch size, within the broker's limit
+    otherwise                                                      the batch or list size, within the broker's limit
 
 On Artemis, a busy unit with groups may read further ahead: see ``read_ahead``.
 
@@ -67,7 +67,7 @@ class BatchSizer:
     @property
     def prefetch(self) -> int:
         flow = self._flow
-        size = self.size if isinstance(flow.batch_size, str) else flow.batch_size
+        size = flow.list_size or (self.size if isinstance(flow.batch_size, str) else flow.batch_size)
         if flow.prefetch is not None:
             wanted = flow.prefetch
         elif size == 1 and self.yields_to_others and not self._is_grouped:

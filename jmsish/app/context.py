@@ -145,9 +145,38 @@ class Outcome(NamedTuple):
     is_repeat: bool
 
 
+class MessageList:
+    """The messages of one call of a listener with ``list_size``.
+
+    Attributes:
+        messages: Those that the handler gets, as they arrived. The inbox leaves out the repeats by assigning a shorter
+            list, and the worker counts the missing ones as skipped.
+    """
+
+    def __init__(self, messages: list[Message]) -> None:
+        self.messages = messages
+        self._copies: dict[int, Message] = {}  # by the identity of the original
+        self._records: list[dict[str, Any]] | None = None
+
+    def read_copies(self) -> list[Message]:
+        """Return the copies that the application may change. Each is made once."""
+        for message in self.messages:
+            if id(message) not in self._copies:
+                self._copies[id(message)] = copy.copy(message)
+        return [self._copies[id(message)] for message in self.messages]
+
+    def read_records(self, source: Destination | None, retry_queue: Destination | None) -> list[dict[str, Any]]:
+        """Return what a worker has recorded on each message that is a replayed dead letter or a delayed copy."""
+        if self._records is None:
+            self._records = [record for each in self.messages if (record := read_record(each, source, retry_queue))]
+        return self._records
+
+
 _NO_LISTENER = ListenerFacts()
 # These are not pickled.
-_RUNTIME_SLOTS = ("_listener", "_offset", "_outcome", "_savepoint", "_variables", "_waiting_since", "_waits_for_pool")
+_RUNTIME_SLOTS = (
+    "_list", "_listener", "_offset", "_outcome", "_savepoint", "_variables", "_waiting_since", "_waits_for_pool",
+)  # fmt: skip
 
 current_context: ContextVar[ListenerContext | None] = ContextVar("jmsish_listener_context", default=None)
 
@@ -178,6 +207,7 @@ class ListenerContext:
         self._copy: Message | None = None
         self._closed = False
         self._decode_error: Exception | None = None
+        self._list: MessageList | None = None  # set for a listener with list_size
         self._listener = _NO_LISTENER
         self._variables: Context | None = None  # as the innermost code left them
         # The inbox sets these four.
@@ -195,10 +225,24 @@ class ListenerContext:
 
     @property
     def message(self) -> Message:
-        """The message being handled. Changes to it do not affect later attempts or the dead letter."""
+        """The message being handled. Changes to it do not affect later attempts or the dead letter.
+
+        Raises:
+            IllegalStateError: The listener has a ``list_size``, and its handler is running. Use ``messages``.
+        """
+        if self._list is not None and not self._closed:
+            raise IllegalStateError("a listener with list_size has no single message: use context.messages")
         if self._copy is None:
             self._copy = copy.copy(self._message)
         return self._copy
+
+    @property
+    def messages(self) -> list[Message]:
+        """The messages being handled, in the order of the handler's list. Without ``list_size``, there is one.
+
+        Middleware that runs outside the inbox also sees the repeats, until it has called ``call_next``.
+        """
+        return [self.message] if self._list is None else self._list.read_copies()
 
     @property
     def _deadline(self) -> float | None:
@@ -226,10 +270,12 @@ class ListenerContext:
         Raises:
             MessageFormatError: The body or a property cannot be encoded.
             ValueError: An option or a property name is invalid.
-            IllegalStateError: The handler has already returned.
+            IllegalStateError: The handler has already returned, or its listener has a ``list_size`` and no inbox.
         """
         if self._closed:
             raise IllegalStateError("cannot send after the handler has returned: use a JMSTemplate for background work")
+        if self._list is not None and self._savepoint is None:  # no single acknowledgement could stand for the send
+            raise IllegalStateError("a listener with list_size can send only under the inbox: add outbox.inbox")
         # This is the worker's option. A test's empty context accepts whatever some worker would.
         validate_names = self.destination is not None and self._message.validate_property_names
         if options or isinstance(body, Message):
@@ -253,16 +299,11 @@ class ListenerContext:
 
     def _remove_bookkeeping(self, body: Body, options: SendOptions) -> tuple[Body, SendOptions]:
         """Return the arguments of a send without what the worker recorded on the message that is being handled."""
-        record = read_record(self._message, self.destination, self._listener.retry_queue)
-        if not record:
-            return body, options
-        if isinstance(body, Message) and (names := find_inherited(body._properties, record)):
-            body = copy_for_forwarding(body)
-            for name in names:
-                del body.properties[name]
-        if isinstance(properties := options.get("properties"), Mapping):
-            names = find_inherited(properties, record)
-            options = {**options, "properties": {name: properties[name] for name in properties if name not in names}}
+        if self._list is not None:
+            for record in self._list.read_records(self.destination, self._listener.retry_queue):
+                body, options = _remove_record(body, options, record)
+        elif record := read_record(self._message, self.destination, self._listener.retry_queue):
+            body, options = _remove_record(body, options, record)
         return body, options
 
     def close(self) -> None:
@@ -294,6 +335,17 @@ class ListenerContext:
         ListenerContext.__init__(self)  # earlier versions had fewer slots
         for name, value in state[1].items():
             setattr(self, name, value)
+
+
+def _remove_record(body: Body, options: SendOptions, record: Mapping[str, Any]) -> tuple[Body, SendOptions]:
+    if isinstance(body, Message) and (names := find_inherited(body._properties, record)):
+        body = copy_for_forwarding(body)
+        for name in names:
+            del body.properties[name]
+    if isinstance(properties := options.get("properties"), Mapping):
+        names = find_inherited(properties, record)
+        options = {**options, "properties": {name: properties[name] for name in properties if name not in names}}
+    return body, options
 
 
 def remove_bookkeeping(body: Body, options: SendOptions) -> tuple[Body, SendOptions]:

@@ -6,7 +6,7 @@ import copy
 import inspect
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import NoneType, SimpleNamespace, UnionType
@@ -35,11 +35,12 @@ class Handler:
     """An application's handler function, and how to call it with a message.
 
     Attributes:
-        decode: Converts a message to the function's first argument, as that parameter's annotation specifies.
+        decode: Converts a message to the function's first argument, as that parameter's annotation specifies. If the
+            function takes a list, the result is one element of that list.
         call: Calls the function, given that argument and a context.
     """
 
-    def __init__(self, function: Callable[..., Any]) -> None:
+    def __init__(self, function: Callable[..., Any], takes_list: bool = False) -> None:
         inner = inspect.unwrap(function.func if isinstance(function, partial) else function)
         self.name = getattr(inner, "__qualname__", type(inner).__name__)
         candidates = (function, type(function).__call__)
@@ -48,7 +49,8 @@ class Handler:
         self.is_async = any(map(inspect.iscoroutinefunction, candidates))
         try:
             self.call, annotation = _read_signature(function)
-            self.decode = _decoder_for(_resolve(annotation, inner))
+            target = _resolve(annotation, inner)
+            self.decode = _decoder_for(_find_element_type(target) if takes_list else target)
         except TypeError as error:
             raise TypeError(f"invalid handler {self.name}: {error}") from error.__cause__
 
@@ -85,6 +87,14 @@ def _resolve(annotation: object, function: object) -> object:
             f"cannot resolve the annotation {annotation!r}: define or import the type at module level, "
             "above the handler and outside TYPE_CHECKING"
         ) from error
+
+
+def _find_element_type(target: object) -> object:
+    if target is not inspect.Parameter.empty and (get_origin(target) or target) not in (list, Sequence):
+        raise TypeError(
+            f"with list_size, annotate the first parameter as a list, such as list[dict], not as {target!r}"
+        )
+    return next(iter(get_args(target)), Any)
 
 
 def _adapt(
@@ -174,9 +184,12 @@ def _as_string_type(decoder: TypedDecoder, message: Message) -> object:
 
 
 def create_reply(context: ListenerContext, result: object) -> OutgoingMessage | None:
-    """Return the reply that carries a handler's result, or None if there is no result or no reply-to."""
+    """Return the reply that carries a handler's result, or None if there is no result or no reply-to.
+
+    A list gets no reply.
+    """
     request = context._message
-    if result is None or request.jms_reply_to is None:
+    if result is None or request.jms_reply_to is None or context._list is not None:
         return None
     if isinstance(result, Message):
         result, _ = context._remove_bookkeeping(result, {})

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from contextvars import Context, copy_context
 from functools import partial
 from typing import Protocol
 
 from jmsish.app.bookkeeping import read_original_topic
-from jmsish.app.context import ListenerContext, OutgoingMessage, current_context
+from jmsish.app.context import ListenerContext, MessageList, Outcome, OutgoingMessage, current_context
 from jmsish.app.dead_letters import (
     create_dead_letter,
     create_error_reply,
@@ -81,6 +81,8 @@ class Job:
     """The dead letter or delayed copy to send for ``removal``, instead of ``sends``."""
     backoff: float | None = None
     """The seconds to wait before the next try, if any."""
+    followers: Sequence[Job] = ()
+    """The other messages of the list that begins with this one, during the handler's call."""
     is_committed = False
     has_stalled = False
     backup: OutgoingMessage | None = None
@@ -235,6 +237,8 @@ class Job:
     def begin_attempt(self) -> tuple[ListenerContext, Context]:
         """Return the context and the context variables for a call of the handler."""
         context = self.context = self.create_context()
+        if self.listener.settings.flow.list_size is not None:
+            context._list = MessageList([self.message, *(job.message for job in self.followers)])
         if (time_limit := self.listener.settings.time_limit) is not None:
             context._begin_time_limit(time_limit)
         variables = self.variables = copy_context()
@@ -254,6 +258,8 @@ class Job:
 
     def record_result(self, context: ListenerContext, result: object) -> None:
         """Take over the sends and the reply of a handler that has succeeded."""
+        if context._list is not None:
+            return self._record_list_result(context, context._list)
         if (self.delivery.remote_state is not None and is_taken_back(self.delivery)) or self.has_lost_lock:
             self.remember().timeouts += 1
             self._state.record_loss(self._connection.wall_milliseconds())  # now, since the close waits for other units
@@ -266,6 +272,16 @@ class Job:
             self.sends.append(reply)
         if self._monitor is not None:
             self._monitor.on_result(self)
+
+    def _record_list_result(self, context: ListenerContext, messages: MessageList) -> None:
+        """Give each message of a list a context of its own, since the counts and the observers are for each."""
+        handled = set() if self.is_repeat else set(map(id, messages.messages))
+        for job in (self, *self.followers):
+            own = job.context = job.create_context()
+            own.state, own.sent, job.variables = context.state, context.sent if job is self else [], self.variables
+            own._closed = True
+            own._outcome = context._outcome if id(job.message) in handled else Outcome(None, is_repeat=True)
+            job.record_result(own, None)
 
     @property
     def is_repeat(self) -> bool:

@@ -49,6 +49,8 @@ class Listeners:
         time_limit: Duration | None = None,
         reply_errors: bool = False,
         middleware: Iterable[Middleware] = (),
+        list_size: int | None = None,
+        list_wait: Duration = 0.0,
     ) -> Callable[[_Function], _Function]:
         """Return a decorator that registers a handler and leaves the function unchanged.
 
@@ -97,6 +99,12 @@ class Listeners:
                 stack is logged and ``health.alive`` is false until it ends.
             reply_errors: Whether dead-lettering a request makes its sender's ``request`` raise ``RemoteError``.
             middleware: Middleware for this listener only, outermost first; see ``middleware``.
+            list_size: If set, the handler takes a list of up to this many bodies, at most 1,000, and the annotation
+                of its first parameter is a list of the types above. Under the inbox, a list is one database
+                transaction. If the handler raises, it is called for each half, and only a single message uses an
+                attempt. This excludes ``concurrency``, ``batch_size``, ``type``, ``reply_errors``, ``retry="requeue"``,
+                ``max_deliveries=1`` and a smaller ``prefetch``.
+            list_wait: Seconds for which a list may wait to fill, counted from its first message.
 
         Returns:
             The decorator. It can also be called directly, as in ``worker.listener("orders")(service.handle)``.
@@ -122,7 +130,7 @@ class Listeners:
             dead_letter = default_dead_letter_queue(source, subscription)
         settings = ListenerSettings(
             source=Source(source, check_selector(selector), subscription or None, bool(durable), bool(shared)),
-            flow=Flow(concurrency, batch_size, prefetch),
+            flow=Flow(concurrency, batch_size, prefetch, list_size, to_seconds(list_wait, "list_wait")),
             policy=RetryPolicy(
                 max_attempts,
                 max_deliveries,
@@ -143,7 +151,7 @@ class Listeners:
         self._check_source(settings.source)
 
         def register(function: _Function) -> _Function:
-            self._add(self._listeners, (settings, Handler(function)))
+            self._add(self._listeners, (settings, Handler(function, takes_list=list_size is not None)))
             return function
 
         return register
@@ -155,6 +163,9 @@ class Listeners:
         returns the handler's result. What the function returns or raises counts as the handler's. Middleware that is
         registered first runs outermost. For async handlers, use ``async def`` and await ``call_next()``.
 
+        For a listener with ``list_size``, the function runs once for each list, and reads ``context.messages``. It must
+        declare that it is made for this by having an attribute ``takes_lists`` that is true.
+
         Args:
             function: The middleware.
 
@@ -163,6 +174,7 @@ class Listeners:
 
         Raises:
             TypeError: The function has another signature, or is plain while a handler is async.
+            ValueError: A listener has a ``list_size``, and the function lacks ``takes_lists``.
             IllegalStateError: The worker is running.
         """
         self._add(self._middleware, check_middleware(function))

@@ -19,6 +19,9 @@ Middleware = Callable[[ListenerContext, Callable[[], Any]], Any]
 class InboxMiddleware:
     """The base by which the worker recognises the inbox, without importing it."""
 
+    takes_lists = True
+    """This middleware may surround the handler of a listener with ``list_size``."""
+
     def _on_start(self, listener: ListenerFacts) -> None:
         """Check a listener's settings. The worker calls this as it starts."""
 
@@ -45,8 +48,9 @@ class Pipeline:
             self.call_plain = partial(self._call_middleware, each, self.call_plain)
 
     def _call_handler(self, context: ListenerContext) -> Any:
+        decode = self.handler.decode
         try:
-            body = self.handler.decode(context._message)
+            body = decode(context._message) if context._list is None else list(map(decode, context._list.messages))
         except Exception as error:
             context._decode_error = error
             raise
@@ -144,6 +148,15 @@ def check_middleware(middleware: Middleware) -> Middleware:
     if inspect.isgeneratorfunction(middleware) or inspect.isasyncgenfunction(middleware):
         raise TypeError(f"middleware {_name(middleware)} is a generator: call call_next() instead of yielding")
     return middleware
+
+
+def check_takes_lists(middleware: Middleware) -> None:
+    """Raise ``ValueError`` unless the middleware is made for lists. One that authenticates would check too little."""
+    if not getattr(middleware, "takes_lists", False):
+        raise ValueError(
+            f"middleware {_name(middleware)} would run once for a whole list, because the listener has a list_size: "
+            "have it use context.messages, and set its attribute takes_lists to True"
+        )
 
 
 def thread_traceback(thread_id: int | None) -> TracebackType | None:

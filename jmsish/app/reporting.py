@@ -172,6 +172,10 @@ class Reporter:
         text = "%s failed on %s (attempt %d)"
         job.log(logging.ERROR, text, job.listener.name, job, job.progress.attempts, error=error)
 
+    def on_failed_list(self, first: Job, size: int, error: Exception) -> None:
+        text = "%s failed on a list of %d messages, starting with %s, so it is called for each half: %s"
+        first.log(logging.WARNING, text, first.listener.name, size, first, summarize_error(error))
+
     def on_decision(self, job: Job, decision: Decision, refusal: Exception | None) -> None:
         """Report a pause or a retry. ``refusal`` is set if it follows a refused dead letter or delayed copy."""
         if decision.action is Action.PAUSE:

@@ -103,17 +103,23 @@ class ReturnedMessages:
         if consumer.drain.future is not None:  # another unit is waiting for messages, and comes here afterwards
             return None
         # A returned message may be on its way. The session's close would release it alone, behind its successors.
-        if not consumer.unsettled and consumer.link is not None and consumer.link.credit:
-            try:
-                yield from consumer.drain_once(self._connection.close_deadline())
-            except OperationTimeoutError:
-                self.has_timed_out = True
+        if not consumer.unsettled:
+            yield from self.withdraw_credit()
         # It must not pass a message that another unit has not finished.
         if consumer.unsettled or self.has_timed_out or not consumer.buffer or not self.must_finish(consumer.buffer[0]):
             return None
         if (delivery := consumer.take()) is not None:
             consumer.session.deliveries.on_delivered(consumer, delivery)
         return delivery
+
+    def withdraw_credit(self) -> Procedure[None]:
+        """Wait for what the closing consumer has asked for. The wait counts toward the ``close_timeout``."""
+        consumer = self._consumer
+        if consumer.link is not None and consumer.link.credit and not self.has_timed_out:
+            try:
+                yield from consumer.drain_once(self._connection.close_deadline())
+            except OperationTimeoutError:
+                self.has_timed_out = True
 
     def fetch(self) -> Procedure[None]:
         """Fetch the remaining returned messages into the consumer's buffer, and restore their order."""

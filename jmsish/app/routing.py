@@ -11,11 +11,13 @@ from jmsish._api.arguments import check_integer
 from jmsish.app.context import ListenerFacts
 from jmsish.app.handlers import Handler
 from jmsish.app.listener_state import ListenerState
-from jmsish.app.middleware import InboxMiddleware, Middleware, Pipeline
+from jmsish.app.middleware import InboxMiddleware, Middleware, Pipeline, check_takes_lists
 from jmsish.app.policy import RetryPolicy
 from jmsish.app.unrouted_sends import UnroutedSends
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message
+
+_MAX_LIST_SIZE = 1000
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,8 @@ class Flow:
     concurrency: int
     batch_size: int | Literal["auto", "shared"]
     prefetch: int | None
+    list_size: int | None = None
+    list_wait: float = 0.0
 
     def __post_init__(self) -> None:
         check_integer(self.concurrency, "concurrency", 1, 1000)
@@ -81,6 +85,19 @@ class Flow:
             raise ValueError(f"batch_size must be a number, 'auto' or 'shared', not {self.batch_size!r}")
         if self.prefetch is not None:
             check_integer(self.prefetch, "prefetch", 0, 0xFFFF)
+        if self.list_size is not None:
+            self._check_list(self.list_size)
+        elif self.list_wait:
+            raise ValueError("list_wait requires list_size")
+
+    def _check_list(self, size: int) -> None:
+        check_integer(size, "list_size", 1, _MAX_LIST_SIZE)
+        if self.concurrency != 1:
+            raise ValueError("list_size cannot be combined with concurrency: raise list_size, or run more processes")
+        if self.batch_size != 1:
+            raise ValueError("list_size cannot be combined with batch_size: a list is committed together anyway")
+        if self.prefetch is not None and max(self.prefetch, 1) < size:
+            raise ValueError(f"prefetch={self.prefetch} cannot fill a list of {size}: omit prefetch, or raise it")
 
 
 @dataclass(frozen=True, eq=False)
@@ -111,6 +128,20 @@ class ListenerSettings:
             raise ValueError(
                 f"retry='requeue' on {destination} would reach every subscriber: pass subscription=NAME, or use 'hold'"
             )
+        if self.flow.list_size is not None:
+            self._check_list()
+
+    def _check_list(self) -> None:
+        if self.type is not None:
+            raise ValueError("list_size cannot be combined with type: use a selector, or a queue for each type")
+        if self.reply_errors:
+            raise ValueError("list_size cannot be combined with reply_errors, because a list gets no reply")
+        if self.policy.requeues:
+            raise ValueError("list_size cannot be combined with retry='requeue': use 'hold'")
+        if self.policy.max_deliveries == 1:
+            raise ValueError("with list_size, max_deliveries must be above 1, or one crash dead-letters a whole list")
+        for each in self.middleware:
+            check_takes_lists(each)
 
     def inside(self, middleware: Iterable[Middleware]) -> ListenerSettings:
         """Return these settings with further middleware on the outside."""
@@ -231,6 +262,11 @@ def _create_dispatcher(listeners: list[Listener]) -> Dispatcher:
             raise ValueError(
                 f"{other.name} and {listener.name} both have type={listener.settings.type!r} on {source.destination}: "
                 "give each listener its own type"
+            )
+        if len(listeners) > 1 and listener.settings.flow.list_size is not None:
+            raise ValueError(
+                f"{listener.name} has a list_size, so it cannot share {source.destination} with listeners that "
+                "have a type"
             )
         if listener.settings.flow != flow:
             raise ValueError(

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.operations import StepFuture
 from jmsish.client.redelivery import is_taken_back
 from jmsish.codec import DecodeError
 from jmsish.engine.delivery import Delivery
@@ -48,6 +49,38 @@ class HeldDeliveries:
         if self.has_locks and consumer.redelivery.has_lost_lock(delivery):
             return False
         return delivery.remote_state is None or not is_taken_back(delivery)
+
+    def take_unread(self) -> Delivery | None:
+        """Hold and return the next buffered delivery, even if the consumer is closing."""
+        consumer = self._consumer
+        if (delivery := consumer.take()) is not None:
+            consumer.session.deliveries.on_delivered(consumer, delivery)
+            self.received.pop()
+        return delivery
+
+    def ask_for(self, count: int) -> None:
+        """Grant credit for `count` messages, without renewing it when it is used."""
+        prefetch = self._consumer.prefetch
+        self._consumer.set_prefetch(count)
+        self._consumer.set_prefetch(prefetch)  # lowering the prefetch leaves the credit that has been granted
+
+    def call_on_arrival(self, callback: Callable[[], None] | None) -> None:
+        """Call a function when a delivery is buffered or the consumer ends. No receive may be waiting meanwhile."""
+        consumer = self._consumer
+        consumer.waiter = None
+        if callback is not None:
+            consumer.waiter = StepFuture()
+            consumer.waiter.add_done_callback(lambda _: callback())
+        if consumer.buffer:
+            consumer.wake_receiver()
+
+    def discard_if_expired(self, delivery: Delivery) -> bool:
+        """Apply the rules for an unread message to a held one again, and return whether they have discarded it."""
+        consumer = self._consumer
+        is_discarded = self.holds(delivery) and not consumer.session.deliveries.decode_or_discard(consumer, delivery)
+        delivery.context = None  # the holder has the decoded message already
+        consumer.unsettled -= is_discarded
+        return is_discarded
 
     def accept(self, deliveries: Sequence[Delivery]) -> bool:
         """Hand deliveries to the session, for its next commit or acknowledgement.

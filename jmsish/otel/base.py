@@ -120,6 +120,11 @@ class BaseTracedConsumer(BaseConsumer):
         name_subscription = partial(_set_subscription_name, consumer=self._core)
         return Processing(telemetry_of(connection), message, connection, self._core.destination, name_subscription)
 
+    def _processing_list(self, messages: list[Message]) -> Processing:
+        connection = self._core.session.connection
+        name_subscription = partial(_set_subscription_name, consumer=self._core)
+        return Processing(telemetry_of(connection), messages, connection, self._core.destination, name_subscription)
+
     def _listener_span(self, message: Message) -> Processing:
         connection = self._core.session.connection
         telemetry = telemetry_of(connection)

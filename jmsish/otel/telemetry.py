@@ -213,13 +213,15 @@ class Operation:
 class Processing(ContextDecorator):
     """Records a block as a processing span that links to the sender's span, with the sender's baggage.
 
+    A list of messages gets one span, with a link to each sender's span, and no baggage: their senders' could conflict.
+
     This is no generator, because ``contextmanager`` assigns to a passing exception, which fails if that is frozen.
     """
 
     def __init__(
         self,
         telemetry: Telemetry | None,
-        message: Message,
+        message: Message | list[Message],
         connection: ClientConnection | None,
         destination: Destination | None,
         on_begun: Callable[[Operation], None] = lambda operation: None,
@@ -231,13 +233,19 @@ class Processing(ContextDecorator):
         telemetry, message, connection, destination, on_begun = self._arguments
         if telemetry is None or connection is None:
             return None
-        sent, merged = carrier.extract(message), context.get_current()
-        for name, value in baggage.get_all(sent).items():
-            merged = baggage.set_baggage(name, value, merged)
-        token = context.attach(merged)  # span processors can read the baggage
-        operation = telemetry.begin(PROCESS, PROCESS, connection, destination, links=_links(sent))
-        context.detach(token)
-        _add_message_attributes(operation.span, message)
+        merged = context.get_current()
+        if isinstance(message, list):
+            links = [link for each in message for link in _links(carrier.extract(each), _name_message(each))]
+            operation = telemetry.begin(PROCESS, PROCESS, connection, destination, links=links)
+            operation.span.set_attribute("messaging.batch.message_count", len(message))
+        else:
+            sent = carrier.extract(message)
+            for name, value in baggage.get_all(sent).items():
+                merged = baggage.set_baggage(name, value, merged)
+            token = context.attach(merged)  # span processors can read the baggage
+            operation = telemetry.begin(PROCESS, PROCESS, connection, destination, links=_links(sent))
+            context.detach(token)
+            _add_message_attributes(operation.span, message)
         on_begun(operation)
         self._entered.append((operation, context.attach(trace.set_span_in_context(operation.span, merged))))
         return operation
@@ -287,9 +295,13 @@ def links_to(message: Message) -> list[Link]:
     return _links(carrier.extract(message))
 
 
-def _links(sent: Context) -> list[Link]:
+def _links(sent: Context, attributes: Mapping[str, str] | None = None) -> list[Link]:
     span = trace.get_current_span(sent).get_span_context()
-    return [Link(span)] if span.is_valid else []
+    return [Link(span, attributes)] if span.is_valid else []
+
+
+def _name_message(message: Message) -> dict[str, str]:
+    return {} if message.jms_message_id is None else {"messaging.message.id": message.jms_message_id}
 
 
 def context_of(message: Message) -> Context:

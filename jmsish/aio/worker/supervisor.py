@@ -12,6 +12,7 @@ from jmsish._util.time import monotonic
 from jmsish.aio.concurrency import Event, Lock, Task
 from jmsish.aio.pool import SharedConnection
 from jmsish.aio.worker.client import Client, close_without_waiting, has_output, may_use_broker
+from jmsish.aio.worker.list_unit import ListUnit
 from jmsish.aio.worker.sender import SharedSender
 from jmsish.aio.worker.subscriber import Subscriber, TooFewSessions
 from jmsish.aio.worker.subscription import warn_of_stranded_retries
@@ -74,7 +75,9 @@ class UnitSupervisor:
         self.task = Task(self._run, "jmsish worker")
 
     def _add_source(self, subscriber: Subscriber, units: int) -> None:
-        self.units += [Unit(self, subscriber, index, self._troubles[subscriber.dispatcher]) for index in range(units)]
+        dispatcher = subscriber.dispatcher
+        unit_class = Unit if dispatcher.flow.list_size is None else ListUnit
+        self.units += [unit_class(self, subscriber, index, self._troubles[dispatcher]) for index in range(units)]
         if not subscriber.source.is_private:  # its first message may have killed the previous process
             self.isolation.doubt(subscriber)
 

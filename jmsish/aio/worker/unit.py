@@ -138,10 +138,12 @@ class Unit:
     # The loop
 
     async def _process_next(self) -> None:
-        """Take a message, attempt it and those that have already arrived, and settle them. A suspect ends the batch."""
         job = await (self._receive() if self._isolation.is_clear(self) else self._poll_in_isolation())
-        if job is None or self._is_stopping():  # at a stop, it may be one that another unit has just released
-            return
+        if job is not None and not self._is_stopping():  # at a stop, another unit may just have released the message
+            await self._process(job)
+
+    async def _process(self, job: Job) -> None:
+        """Attempt a message and those that have already arrived, and settle them. A suspect ends the batch."""
         if job.failure is not None:  # its sends have failed in a shared commit
             return await self._resolve(job)
         batch = self._batch

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from time import time_ns
 from typing import Any
 
@@ -99,6 +99,39 @@ class Receiver:
         started = time_ns()
         self.interrupt()
         return self._read(self._driver.run(self.returned.receive_last()), started)
+
+    def withdraw_credit(self) -> None:
+        """Stop receiving, and wait for the messages that are on their way."""
+        self.interrupt()
+        self._driver.run(self.returned.withdraw_credit())
+
+    def take_unread(self) -> tuple[Message, Delivery] | None:
+        """Return the next message that has arrived, even after ``interrupt``, or None."""
+        return self._read(self._driver.call(self.held.take_unread), time_ns())
+
+    def ask_for(self, count: int) -> None:
+        """Grant credit for a number of messages once, unless the prefetch does that anyway."""
+        if count > self.prefetch:
+            self._driver.call(self.held.ask_for, count)
+        self._driver.flush()
+
+    def call_on_arrival(self, callback: Callable[[], None] | None) -> None:
+        """Call a function as soon as there is an unread message, or cancel that. It must not use the connection."""
+        self._driver.call(self.held.call_on_arrival, callback)
+
+    def discard_if_expired(self, delivery: Delivery) -> bool:
+        if is_discarded := self._driver.call(self.held.discard_if_expired, delivery):
+            self._driver.flush_soon()
+        return is_discarded
+
+    def trace_list(self, messages: list[Message]) -> AbstractContextManager[object]:
+        return self.consumer._processing_list(messages)
+
+    @property
+    def marks_releases(self) -> bool:
+        """Whether the broker marks even those messages as redelivered that go back unread at a clean stop."""
+        counts_stops = self._core.is_durable and self._core.session.connection.vendor.counts_subscription_stops
+        return self.returned.applies or counts_stops
 
     def _read(self, delivery: Delivery | None, started: int) -> tuple[Message, Delivery] | None:
         if delivery is None:

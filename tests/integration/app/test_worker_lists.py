@@ -1,0 +1,343 @@
+"""`list_size` on the bundled broker and its emulations. The inbox's part is tested with the outbox."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import pytest
+
+import jmsish
+import jmsish.aio
+from jmsish.testing import Harness
+from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
+from tests.support.scenarios.blame_scenarios import Site
+from tests.support.scenarios.list_scenarios import ListScenarios, collect, fail_on, send_backlog, spell
+from tests.support.scenarios.shared_commit_scenarios import numbers
+
+
+@contextmanager
+def open_site(**options):
+    with jmsish.EmbeddedBroker(**options) as broker, Site(broker.listen().url, "in", "out", "dead") as site:
+        for name in ("in", "out", "dead"):
+            broker.declare_queue(name)
+        site.broker = broker
+        yield site
+
+
+@pytest.fixture
+def site():
+    with open_site() as site:
+        yield site
+
+
+class TestBundledBroker(ListScenarios):
+    pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("profile", ["artemis", "activemq", "rabbitmq", "broker-j", "qpidd", "servicebus", "solace"])
+def test_lists_are_full_on_every_emulation(app, profile):
+    with open_site(profile=profile) as site:
+        worker = app.Worker(site.url)
+        calls = collect(site, worker, list_size=150)
+        send_backlog(site, bodies := numbers(310))
+        run_until(worker, processed=310)
+        assert ([len(call) for call in calls], sum(calls, [])) == ([150, 150, 10], bodies)
+        take(site.url, "in", 0)
+
+
+def test_large_messages_make_shorter_lists(site, app):
+    worker = app.Worker(site.url, prefetch_bytes=25_000)
+    calls = collect(site, worker)
+    send_backlog(site, ["x" * 10_000] * 7)
+    run_until(worker, processed=7)
+    assert [len(call) for call in calls] == [3, 3, 1]
+
+
+@dataclass
+class Reading:
+    value: int
+
+
+@pytest.mark.parametrize(
+    ("annotation", "expected"),
+    [(list[Reading], Reading(7)), (Sequence[dict], {"value": 7}), (list[bytes], b'{"value":7}')],
+    ids=str,
+)
+def test_annotation_selects_the_type_of_each_element(site, annotation, expected):
+    worker, calls = jmsish.Worker(site.url), []
+
+    @site.listen(worker, list_size=5)
+    def store(bodies: annotation):
+        calls.append(bodies)
+
+    send_backlog(site, ['{"value":7}'] * 2)
+    run_until(worker, processed=2)
+    assert calls == [[expected] * 2]
+
+
+def test_without_an_annotation_the_elements_are_messages(site):
+    worker, calls = jmsish.Worker(site.url), []
+    site.listen(worker, list_size=5)(lambda messages: calls.append([message.body for message in messages]))
+    send_backlog(site, "ab")
+    run_until(worker, processed=2)
+    assert calls == [["a", "b"]]
+
+
+def test_undecodable_body_is_dead_lettered_at_once_and_alone(site):
+    worker, calls = jmsish.Worker(site.url), []
+
+    @site.listen(worker, list_size=4)
+    def store(readings: list[Reading]):
+        calls.append([reading.value for reading in readings])
+
+    send_backlog(site, ['{"value":0}', '{"value":1}', "nonsense", '{"value":3}'])
+    run_until(worker, processed=3, dead_lettered=1)
+    assert (calls, take_bodies(site.url, "dead"), worker.health.failures) == ([[0, 1], [3]], ["nonsense"], 1)
+
+
+def test_without_list_size_a_list_is_one_json_array(site):
+    worker, calls = jmsish.Worker(site.url), []
+
+    @site.listen(worker)
+    def store(values: list[int], context):
+        calls.append((values, context.messages == [context.message]))
+
+    send_backlog(site, ["[1,2]", "[3]"])
+    run_until(worker, processed=2)
+    assert calls == [([1, 2], True), ([3], True)]
+
+
+@pytest.mark.parametrize("bodies", ["a", "abc"])
+def test_context_has_the_messages_and_observers_get_each(site, app, bodies):
+    worker, observed = app.Worker(site.url), []
+
+    def act(bodies, context):
+        with pytest.raises(jmsish.IllegalStateError, match="context.messages"):
+            context.message  # noqa: B018
+        assert [message.body for message in context.messages] == bodies
+        context.state["stored"] = len(bodies)
+
+    collect(site, worker, act)
+    worker.observer(lambda context, error: observed.append((context.message.body, context.state["stored"], error)))
+    send_backlog(site, bodies)
+    run_until(worker, processed=len(bodies))
+    assert observed == [(body, len(bodies), None) for body in bodies]
+    assert sum(worker.health.listeners[0].duration_counts) == 1
+
+
+def test_observer_gets_the_message_of_a_dead_letter(site):
+    worker, observed = jmsish.Worker(site.url), []
+    collect(site, worker, fail_on("b", jmsish.DeadLetter))
+    worker.observer(lambda context, error: observed.append((context.message.body, error is None)))
+    send_backlog(site, "abc")
+    run_until(worker, processed=2, dead_lettered=1)
+    assert observed == [("a", True), ("b", False), ("c", True)]
+
+
+def test_send_without_the_inbox_is_refused(site):
+    worker = jmsish.Worker(site.url)
+    collect(site, worker, lambda bodies, context: context.send("out", "early"), max_attempts=1)
+    send_backlog(site, "a")
+    run_until(worker, dead_lettered=1)
+    assert "only under the inbox" in take(site.url, "dead")[0].properties["jmsish_error"]
+    take(site.url, "out", 0)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_result_is_no_reply(site, count):
+    worker = jmsish.Worker(site.url)
+    collect(site, worker, lambda bodies, context: "stored")
+    with jmsish.JMSTemplate(site.url) as jms:
+        for body in numbers(count):
+            jms.send("in", body, reply_to="out")
+    run_until(worker, processed=count)
+    take(site.url, "out", 0)
+
+
+def test_middleware_that_takes_lists_runs_once_for_each_call(site):
+    worker, seen = jmsish.Worker(site.url), []
+
+    def audit(context, call_next):
+        context.messages[0].clear_properties()
+        context.messages[0].properties["audited"] = True
+        return call_next()
+
+    audit.takes_lists = True
+    worker.middleware(audit)
+    collect(site, worker, lambda bodies, context: seen.append(["audited" in m.properties for m in context.messages]))
+    send_backlog(site, "ab")
+    run_until(worker, processed=2)
+    assert seen == [[True, False]]
+
+
+@pytest.mark.slow
+def test_time_limit_covers_one_call(site):
+    calls = []
+
+    async def run():
+        worker = jmsish.aio.Worker(site.url)
+
+        @site.listen(worker, list_size=4, time_limit=1, max_attempts=1)
+        async def store(bodies: list[str]):
+            calls.append(bodies)
+            if len(bodies) > 2:
+                await asyncio.Event().wait()
+
+        async with worker:
+            await asyncio.to_thread(wait_for, lambda: worker.health.processed == 4)
+
+    send_backlog(site, "abcd")
+    asyncio.run(run())
+    assert spell(calls) == "abcd ab cd"
+
+
+def test_handler_that_exits_has_each_delivery_counted(site):
+    worker = jmsish.Worker(site.url)
+    collect(site, worker, fail_on("a", SystemExit), list_size=2)
+    send_backlog(site, "abc")
+    with pytest.raises(SystemExit), worker:
+        wait_for(lambda: not worker.health.alive)
+    assert [(each.body, each.delivery_count) for each in take(site.url, "in", 3)] == [("a", 2), ("b", 2), ("c", 1)]
+
+
+def test_subscription_gets_lists(site, app):
+    worker, calls = app.Worker(site.url), []
+
+    @worker.listener("topic://events", subscription="s", shared=True, durable=True, list_size=3, list_wait=TIMEOUT)
+    def store(bodies: list[str]):
+        calls.append(bodies)
+
+    with worker, jmsish.JMSTemplate(site.url) as jms:
+        for body in "abcdef":
+            jms.send("topic://events", body)
+        wait_for(lambda: worker.health.processed == 6)
+    assert spell(calls) == "abc def"
+
+
+def test_call_has_one_span_with_a_link_to_each_message(site, app):
+    pytest.importorskip("opentelemetry.sdk")
+    from tests.support.jms.telemetry import Recorder
+
+    recorder = Recorder()
+    worker = app.Worker(site.url, tracing=recorder.telemetry)
+    collect(site, worker)
+    with jmsish.JMSTemplate(site.url, tracing=recorder.telemetry) as jms:
+        for body in "abc":
+            jms.send("in", body)
+    run_until(worker, processed=3)
+    [span] = recorder.spans("process in")
+    sends = recorder.spans("send in")
+    assert [link.context.span_id for link in span.links] == [send.context.span_id for send in sends]
+    assert [link.attributes["messaging.message.id"] for link in span.links] == [
+        send.attributes["messaging.message.id"] for send in sends
+    ]
+    assert span.attributes["messaging.batch.message_count"] == 3
+
+
+@contextmanager
+def start_in_harness(fault=None, **options):
+    worker, calls = jmsish.Worker(), []
+
+    @worker.listener("in", list_size=4, **options)
+    def store(bodies: list[str]):
+        calls.append(bodies)
+
+    with Harness(fault=fault) as harness:
+        harness.start(worker)
+        yield harness, calls
+
+
+def test_list_wait_passes_on_the_clock_of_the_harness():
+    with start_in_harness(list_wait=60) as (harness, calls):
+        for body in "abcdef":
+            harness.send("in", body)
+        harness.advance(59)
+        assert spell(calls) == "abcd"
+        harness.advance(1)
+        assert spell(calls) == "abcd ef"
+
+
+def test_message_that_expires_during_the_wait_is_left_out_and_counted(caplog):
+    with start_in_harness(list_wait=60) as (harness, calls):
+        for body, time_to_live in (("a", 30), ("b", None), ("c", 90)):
+            harness.send("in", body, time_to_live=time_to_live)
+        harness.advance(60)
+    assert spell(calls) == "bc" and "expired" in caplog.text
+
+
+@pytest.mark.parametrize(("fault", "repeats"), [("before_commit", 2), ("after_commit", 1), ("duplicate", 2)])
+def test_faults_apply_to_each_message_of_a_list(fault, repeats):
+    with start_in_harness(fault, list_wait=1) as (harness, calls):
+        for body in "abc":
+            harness.send("in", body)
+        harness.advance(10)
+    assert sorted(sum(calls, [])) == sorted("abc" * repeats)
+
+
+def test_handler_can_be_called_directly():
+    worker = jmsish.Worker()
+
+    @worker.listener("in", list_size=4)
+    def store(bodies: list[str], context):
+        context.send("out", "".join(bodies))
+
+    store(["a", "b"], context := jmsish.ListenerContext())
+    assert [send.message.body for send in context.sent] == ["ab"]
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"list_size": 0}, "list_size"),
+        ({"list_size": 1001}, "list_size"),
+        ({"list_size": None, "list_wait": 1}, "list_wait requires"),
+        ({"list_wait": -1}, "list_wait"),
+        ({"concurrency": 2}, "concurrency"),
+        ({"batch_size": 10}, "batch_size"),
+        ({"batch_size": "auto"}, "batch_size"),
+        ({"prefetch": 9}, "prefetch=9"),
+        ({"prefetch": 0}, "prefetch=0"),
+        ({"type": "reading"}, "type"),
+        ({"reply_errors": True}, "reply_errors"),
+        ({"retry": "requeue"}, "requeue"),
+        ({"max_deliveries": 1}, "max_deliveries"),
+        ({"middleware": [lambda context, call_next: call_next()]}, "takes_lists"),
+    ],
+)
+def test_options_that_do_not_suit_lists_are_refused(options, text):
+    with pytest.raises(ValueError, match=text):
+        jmsish.Worker().listener("in", **{"list_size": 10} | options)
+
+
+@pytest.mark.parametrize("annotation", [dict, str, Reading, jmsish.Message, tuple[str, ...]], ids=str)
+def test_annotation_that_is_no_list_is_refused(annotation):
+    def store(body: annotation): ...
+
+    with pytest.raises(TypeError, match="as a list"):
+        jmsish.Worker().listener("in", list_size=10)(store)
+
+
+def test_outer_middleware_without_takes_lists_is_refused_in_any_order():
+    def authenticate(context, call_next): ...
+
+    listeners = jmsish.Listeners()
+    listeners.listener("in", list_size=10)(lambda messages: None)
+    early, late = jmsish.Worker(), jmsish.Worker()
+    early.middleware(authenticate)
+    late.include(listeners)
+    for register in (
+        lambda: early.include(listeners),
+        lambda: early.listener("in", list_size=10)(lambda messages: None),
+        lambda: late.middleware(authenticate),
+    ):
+        with pytest.raises(ValueError, match="authenticate.*takes_lists"):
+            register()
+
+
+def test_list_cannot_share_a_consumer_with_typed_listeners():
+    worker = jmsish.Worker()
+    worker.listener("in", type="order")(lambda message: None)
+    with pytest.raises(ValueError, match="has a list_size"):
+        worker.listener("in", list_size=10)(lambda messages: None)

@@ -1,0 +1,25 @@
+"""`list_size` on real brokers."""
+
+import pytest
+
+from tests.interop.support import on_brokers, slow
+from tests.support.app import blocking_api
+from tests.support.scenarios.blame_scenarios import Site
+from tests.support.scenarios.list_scenarios import ListScenarios
+
+
+@pytest.fixture(params=["sync", *slow("aio")])
+def app(request):
+    with blocking_api(request.param) as api:
+        yield api
+
+
+@pytest.fixture
+def site(server):
+    with Site(server.url, *(server.create_queue() for _ in range(3))) as site:
+        yield site
+
+
+@on_brokers("artemis", "classic-defaults", "rabbitmq:quorum", *slow("rabbitmq:classic", "broker-j"))
+class TestRealBrokers(ListScenarios):
+    pass
