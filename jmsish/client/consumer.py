@@ -363,6 +363,16 @@ class ClientConsumer(LinkOwner):
         elif link.current is not None and link.drain:
             self.drain.resume_delivery(link)
 
+    def ask_for(self, count: int) -> None:
+        """Grant credit once for messages that will be received at once, so that only `prefetch_bytes` limits it."""
+        link = self.link
+        if link is None or link is not self._prepared_link or self.closing or self.drain.future is not None:
+            return
+        credit = min(count, self._budget.max_messages if self.check_delivery is None else 1) - len(self.buffer)
+        if credit > link.credit:
+            self._is_idle = False
+            link.flow(credit)
+
     def on_credit(self) -> None:
         if self.drain.future is None:
             self.replenish()  # The response to a cancelled drain may have used up credit that is still needed.

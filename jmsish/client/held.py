@@ -58,12 +58,6 @@ class HeldDeliveries:
             self.received.pop()
         return delivery
 
-    def ask_for(self, count: int) -> None:
-        """Grant credit for `count` messages, without renewing it when it is used."""
-        prefetch = self._consumer.prefetch
-        self._consumer.set_prefetch(count)
-        self._consumer.set_prefetch(prefetch)  # lowering the prefetch leaves the credit that has been granted
-
     def call_on_arrival(self, callback: Callable[[], None] | None) -> None:
         """Call a function when a delivery is buffered or the consumer ends. No receive may be waiting meanwhile."""
         consumer = self._consumer

@@ -110,9 +110,8 @@ class Receiver:
         return self._read(self._driver.call(self.held.take_unread), time_ns())
 
     def ask_for(self, count: int) -> None:
-        """Grant credit for a number of messages once, unless the prefetch does that anyway."""
-        if count > self.prefetch:
-            self._driver.call(self.held.ask_for, count)
+        """Grant credit for the rest of a list, even where the broker's rules keep the prefetch lower."""
+        self._driver.call(self._core.ask_for, count)
         self._driver.flush()
 
     def call_on_arrival(self, callback: Callable[[], None] | None) -> None:

@@ -47,6 +47,17 @@ def test_lists_are_full_on_every_emulation(app, profile):
         take(site.url, "in", 0)
 
 
+@pytest.mark.parametrize("profile", ["rabbitmq", "servicebus"])
+def test_waiting_list_fills_where_the_prefetch_starts_at_zero(app, profile):
+    with open_site(profile=profile) as site:
+        worker = app.Worker(site.url)
+        calls = collect(site, worker, list_size=40, list_wait=3600)
+        with worker:
+            site.send(*numbers(40))
+            wait_for(lambda: calls)
+    assert calls == [numbers(40)]
+
+
 def test_large_messages_make_shorter_lists(site, app):
     worker = app.Worker(site.url, prefetch_bytes=25_000)
     calls = collect(site, worker)
