@@ -1,4 +1,4 @@
-"""Run one benchmark or, without arguments, all but `forwarding` and `concurrency`, which have their own dependencies.
+"""Run one benchmark or, without arguments, all but those that have their own dependencies.
 
 The modules `relay`, `scrape`, `store` and `worker` run separately, as in `python -m tests.bench.store`.
 """
@@ -10,6 +10,7 @@ from tests.bench import (
     broker,
     commit_calls,
     concurrency,
+    database,
     depth,
     exchanges,
     forwarding,
@@ -27,6 +28,7 @@ BENCHMARKS = {
     "rates": rates,
     "forwarding": forwarding,
     "concurrency": concurrency,
+    "database": database,
     "commit-calls": commit_calls,
     "large-send": large_send,
     "broker": broker,
@@ -39,7 +41,7 @@ BENCHMARKS = {
     "startup": startup,
     "load": load,  # last, because it lowers the priority of this process
 }
-NEED_PEERS = ("forwarding", "concurrency")
+NEED_PEERS = ("forwarding", "concurrency", "database")
 
 
 def main(arguments):
