@@ -6,10 +6,10 @@ import ssl
 import sys
 import uuid
 from collections.abc import Callable
-from time import time
 
 from jmsish._api.credentials import FetchToken, cbs_client, sasl_client, tls_context, token_factory
 from jmsish._api.secrets import Secrets, check_kerberos, fetch_token
+from jmsish._util.time import time_of_day
 from jmsish._version import VERSION
 from jmsish.client.connection import DESIRED_CAPABILITIES, ClientConnection
 from jmsish.client.failover import FailoverPolicy
@@ -71,7 +71,7 @@ def create_core(
     secrets = secrets or Secrets(broker.password if isinstance(broker.password, str) else None)
     engine = create_engine(broker, secrets, ssl_context, client_id or "")
     options = broker.options
-    clock: Callable[[], float] = options.clock or time
+    clock: Callable[[], float] = options.clock or time_of_day
     core = ClientConnection(engine, options, clock, broker.peer, VENDOR_TABLE)
     core.telemetry = resolve_telemetry(options.tracing)
     if core.telemetry is not None:

@@ -1,19 +1,32 @@
-"""The monotonic clock of all timeouts, which keeps running under freezegun.
+"""The clocks of all timeouts and timestamps.
 
 freezegun replaces ``time.monotonic``, and every module attribute that is that function. A deadline would then never
-arrive, or arrive at once if it was set before the freeze.
+arrive, or arrive at once if it was set before the freeze. So ``monotonic`` keeps running under freezegun.
+
+A test may also have patched a clock just when jmsish is first imported. That stand-in must not be kept beyond the test,
+so the clock's variant in nanoseconds then serves instead.
 """
 
 from __future__ import annotations
 
+import inspect
 import sys
 import time
 from collections.abc import Callable
 from functools import partial
 
-# This module may be imported during a freeze. The partial hides the function without the cost of a Python call.
-_real = partial(getattr(sys.modules.get("freezegun.api"), "real_monotonic", time.monotonic))
+
+def _unless_patched(clock: Callable[[], float], substitute: Callable[[], float]) -> Callable[[], float]:
+    return clock if inspect.isbuiltin(clock) else substitute
+
+
+_before_freeze = getattr(sys.modules.get("freezegun.api"), "real_monotonic", time.monotonic)
+# The partial hides the function from freezegun without the cost of a Python call.
+_real = partial(_unless_patched(_before_freeze, lambda: time.monotonic_ns() / 1e9))
 monotonic: Callable[[], float] = _real
+
+time_of_day: Callable[[], float] = _unless_patched(time.time, lambda: time.time_ns() / 1e9)
+"""Returns the seconds since the epoch. This clock does stop under freezegun."""
 
 
 def read_offset() -> float:

@@ -15,11 +15,11 @@ import os
 import sys
 import threading
 import weakref
-from time import time
 from typing import Any
 
 from jmsish._util.logging import escape_controls
 from jmsish._util.process import at_exit, in_child
+from jmsish._util.time import time_of_day
 from jmsish.drivers.threads import Mailbox, start_daemon
 from jmsish.engine.trace import FrameLine, FrameReader, Tracer, set_tracer_factory
 
@@ -68,7 +68,7 @@ class _Trace:
         def observe(direction: str, payload: bytes) -> None:
             if self._pid != os.getpid():
                 self._start()
-            self._queue.put((name, direction, payload, time(), readers[direction]))
+            self._queue.put((name, direction, payload, time_of_day(), readers[direction]))
 
         return observe
 
