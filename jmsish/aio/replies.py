@@ -10,7 +10,7 @@ from functools import partial
 from jmsish.aio.concurrency import Event, Semaphore
 from jmsish.aio.connection import Connection
 from jmsish.aio.consumer import MessageConsumer
-from jmsish.aio.pool import SharedConnection
+from jmsish.aio.pool import ManagedConnection
 from jmsish.aio.session import Session
 from jmsish.client.discards import Discard
 from jmsish.client.operations import Procedure
@@ -46,7 +46,7 @@ class PendingRequest:
 class ReplyQueue:
     """One temporary queue for all requests. It is created on first use, and again after a failure."""
 
-    def __init__(self, connection: SharedConnection) -> None:
+    def __init__(self, connection: ManagedConnection) -> None:
         self._connection = connection
         self._opening = Semaphore(1)
         self._session: Session | None = None

@@ -14,7 +14,7 @@ from jmsish._api.arguments import Body, Duration, check_integer, to_destination,
 from jmsish._api.deadline import bounded
 from jmsish._util.time import monotonic
 from jmsish.aio.concurrency import Scope, Semaphore, current_scope, has_ended
-from jmsish.aio.pool import CachingSession, SessionPool, SharedConnection
+from jmsish.aio.pool import CachingSession, ManagedConnection, SessionPool
 from jmsish.aio.replies import ReplyQueue
 from jmsish.app.context import DeliveryOptions, SendOptions, check_send_options, snapshot_message
 from jmsish.app.default_url import create_settings, describe_url, require_url
@@ -36,7 +36,7 @@ class _Resources:
     """The connection and sessions of a template in one process or event loop."""
 
     def __init__(self, settings: ConnectionSettings, max_sessions: int) -> None:
-        self.connection = SharedConnection(settings, on_demand=True)
+        self.connection = ManagedConnection(settings, on_demand=True)
         # Separate pools, so that a plain send inside a transaction block cannot deadlock.
         self.sessions = SessionPool(self.connection, max_sessions)
         self.transacted_sessions = SessionPool(self.connection, max_sessions, transacted=True)

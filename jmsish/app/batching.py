@@ -132,7 +132,7 @@ def count_extra_waiting(flow: Flow) -> int:
     return max(_WAITING_PER_UNIT * flow.concurrency, _MIN_WAITING) if flow.prefetch is None else 0
 
 
-def limit_shared(latest: History, is_grouped: bool) -> int:
+def limit_held_redeliveries(latest: History, is_grouped: bool) -> int:
     """Return how many redeliveries a shared consumer may hold."""
     # The next message probably has the same group. It could not run, and yet the next loss would count against it.
     minimum = 1 if is_grouped else _MIN_UNGROUPED_REDELIVERIES

@@ -53,7 +53,7 @@ from jmsish.options import ConnectionTarget
 if TYPE_CHECKING:
     from jmsish.client.connection import ClientConnection
 
-LOCK_PATIENCE_SECONDS = 10.0
+LOCKED_RETRY_SECONDS = 10.0
 """How long a restore tries again to attach a link whose resource is locked, perhaps by our own old connection."""
 
 POLL_SECONDS = 0.25
@@ -180,7 +180,7 @@ class ConnectionRecovery:
         sessions = [session for session in connection.sessions if session.links or not session.closed]
         responses = [response for session in sessions for response in self._send_requests(session, refusals)]
         request_timeout = connection.options.request_timeout or float("inf")
-        self._locks_expire_at = connection.now + min(LOCK_PATIENCE_SECONDS, request_timeout / 2)
+        self._locks_expire_at = connection.now + min(LOCKED_RETRY_SECONDS, request_timeout / 2)
         for response in responses:
             yield from response
         for session in sessions:

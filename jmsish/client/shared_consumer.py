@@ -36,7 +36,7 @@ class Redelivery(NamedTuple):
     """Its receiver will dead-letter it unhandled, and that cannot wait for its group."""
 
 
-class SharedConsumer:
+class Distributor:
     """Hands out the deliveries of a consumer. It holds one for each receiver, plus `prefetch`, plus `extra_waiting`.
 
     Args:

@@ -20,7 +20,7 @@ from jmsish._util.logging import LOGGERS
 from jmsish._util.process import at_exit, in_child
 from jmsish._util.time import monotonic
 
-PATIENCE = 0.2
+HANDLER_WAIT_SECONDS = 0.2
 """Seconds that drivers wait for the handlers. Records then usually appear before the call that caused them returns."""
 
 MAX_DEFERRED = 10_000
@@ -45,13 +45,13 @@ class _Emitter:
         self.running = threading.Lock()
         self.thread_id = 0
         self.finished = threading.Event()
-        self.patience_ends = 0.0
+        self.wait_ends_at = 0.0
         self.dropped = 0
 
     def run(self) -> None:
         while deferred and self.running.acquire(False):  # checks again after the release, so no record is stranded
             finished = self.finished = threading.Event()
-            self.thread_id, self.patience_ends = threading.get_ident(), monotonic() + PATIENCE
+            self.thread_id, self.wait_ends_at = threading.get_ident(), monotonic() + HANDLER_WAIT_SECONDS
             try:
                 self._emit_all()
             finally:
@@ -85,9 +85,9 @@ def emit_deferred() -> None:
         except RuntimeError:  # the system is out of threads, or the interpreter is exiting
             _emitter.run()
             return
-        thread.join(PATIENCE)
+        thread.join(HANDLER_WAIT_SECONDS)
     if _emitter.thread_id not in (0, threading.get_ident()):
-        _emitter.finished.wait(max(_emitter.patience_ends - monotonic(), 0.0))
+        _emitter.finished.wait(max(_emitter.wait_ends_at - monotonic(), 0.0))
 
 
 def _defer_inside_driver(record: logging.LogRecord) -> bool:

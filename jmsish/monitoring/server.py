@@ -50,7 +50,7 @@ class MonitoringServer:
         routes: Routes = {
             "/livez": partial(self._probe, "alive"),
             "/readyz": partial(self._probe, "ready"),
-            "/metrics": _SharedCall(self._metrics),
+            "/metrics": _CoalescedCall(self._metrics),
         }
         try:
             self._server = HttpServer(self._host, port, routes)
@@ -134,7 +134,7 @@ def _classify(targets: tuple[Any, ...]) -> tuple[list[HealthSource], EmbeddedBro
     return sources, broker
 
 
-class _SharedCall:
+class _CoalescedCall:
     """Lets callers that overlap share one call of a function, so that many scrapers cost no more than one."""
 
     def __init__(self, function: Callable[[], Response]) -> None:

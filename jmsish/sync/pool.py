@@ -54,7 +54,7 @@ class _BackgroundAttempt:
             self.result = error
 
 
-class SharedConnection:
+class ManagedConnection:
     """A connection for many sessions. It is opened on first use, and opened again after it has failed.
 
     Args:
@@ -257,7 +257,7 @@ class CachingSession:
 class SessionPool:
     """Lends a bounded number of sessions, and replaces those that have closed or failed."""
 
-    def __init__(self, connection: SharedConnection, size: int, *, transacted: bool = False) -> None:
+    def __init__(self, connection: ManagedConnection, size: int, *, transacted: bool = False) -> None:
         self._connection = connection
         self._timeout = connection.settings.timeout
         self._size = size

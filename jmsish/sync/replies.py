@@ -17,7 +17,7 @@ from jmsish.message.ids import message_id_text
 from jmsish.sync.concurrency import Event, Semaphore
 from jmsish.sync.connection import Connection
 from jmsish.sync.consumer import MessageConsumer
-from jmsish.sync.pool import SharedConnection
+from jmsish.sync.pool import ManagedConnection
 from jmsish.sync.session import Session
 
 
@@ -47,7 +47,7 @@ class PendingRequest:
 class ReplyQueue:
     """One temporary queue for all requests. It is created on first use, and again after a failure."""
 
-    def __init__(self, connection: SharedConnection) -> None:
+    def __init__(self, connection: ManagedConnection) -> None:
         self._connection = connection
         self._opening = Semaphore(1)
         self._session: Session | None = None

@@ -27,7 +27,7 @@ from jmsish.message import Message
 from jmsish.message.fields import REMOTE_ERROR
 from jmsish.options.validators import SURROGATE
 from jmsish.sync.concurrency import Scope, Semaphore, current_scope, has_ended
-from jmsish.sync.pool import CachingSession, SessionPool, SharedConnection
+from jmsish.sync.pool import CachingSession, ManagedConnection, SessionPool
 from jmsish.sync.replies import ReplyQueue
 
 T = TypeVar("T")
@@ -37,7 +37,7 @@ class _Resources:
     """The connection and sessions of a template in one process or event loop."""
 
     def __init__(self, settings: ConnectionSettings, max_sessions: int) -> None:
-        self.connection = SharedConnection(settings, on_demand=True)
+        self.connection = ManagedConnection(settings, on_demand=True)
         # Separate pools, so that a plain send inside a transaction block cannot deadlock.
         self.sessions = SessionPool(self.connection, max_sessions)
         self.transacted_sessions = SessionPool(self.connection, max_sessions, transacted=True)

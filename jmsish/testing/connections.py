@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     Connection = aio.Connection | sync.Connection
 
 _T = TypeVar("_T")
-_LOOP_PATIENCE_SECONDS = 0.5
+_LOOP_CALL_SECONDS = 0.5
 _ENDED = "ended"
 
 
@@ -40,7 +40,7 @@ def call_on(loop: asyncio.AbstractEventLoop | None, function: Callable[[], _T]) 
     result: Future[_T] = Future()
     with suppress(RuntimeError):  # the loop has just closed
         loop.call_soon_threadsafe(lambda: result.set_result(function()))
-    return result.result() if wait([result], _LOOP_PATIENCE_SECONDS).done else None
+    return result.result() if wait([result], _LOOP_CALL_SECONDS).done else None
 
 
 def find_loop(connection: Connection) -> asyncio.AbstractEventLoop | None:

@@ -300,17 +300,17 @@ class Consumers:
         callers = filter(None, (watch.caller for watch in self._watches.copy() if not watch.core.closed))
         return [each for each in callers if each not in self.test and each.stopped_loop is not None]
 
-    def read_idle(self, patience: float) -> object:
-        """Return None if a consumer is working, or has been expected for less than ``patience`` seconds.
+    def read_idle(self, expected_seconds: float) -> object:
+        """Return None if a consumer is working, or has been expected for less than ``expected_seconds`` seconds.
 
         Otherwise return a value that changes when one of them gets a message.
         """
         loops = self.list_loops()
         positions = [(watch, watch.position) for watch in loops]
-        is_awaited = [self._is_awaited(watch, watch in loops, patience) for watch in self._watches.copy()]
+        is_awaited = [self._is_awaited(watch, watch in loops, expected_seconds) for watch in self._watches.copy()]
         return None if any(is_awaited) else positions
 
-    def _is_awaited(self, watch: _Watch, is_loop: bool, patience: float) -> bool:
+    def _is_awaited(self, watch: _Watch, is_loop: bool, expected_seconds: float) -> bool:
         if watch.is_lost:  # after a fault, a listener or a new thread may be the one to connect again
             is_expected = (is_loop or watch.has_met_fault) and self._broker.is_running
         elif is_loop and watch.is_working:
@@ -323,7 +323,7 @@ class Consumers:
             return False
         if watch.expected is None or watch.expected[0] != watch.position:
             watch.expected = watch.position, monotonic()
-        if monotonic() - watch.expected[1] < patience:
+        if monotonic() - watch.expected[1] < expected_seconds:
             return True
         self._record.timeline.add_once(f"the harness stops waiting for the {watch.core.label} to receive again")
         return False

@@ -39,7 +39,7 @@ from jmsish.embedded import EmbeddedBroker
 from jmsish.embedded.diagnosis import describe_state
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.sync.concurrency import Event
-from jmsish.sync.pool import SharedConnection
+from jmsish.sync.pool import ManagedConnection
 from jmsish.sync.template import JMSTemplate
 from jmsish.sync.worker.supervisor import UnitSupervisor
 from jmsish.testing.addresses import list_names
@@ -67,14 +67,14 @@ It yields an error for the caller to raise, since a generator would replace a ha
 # A time since the epoch is exact to a quarter of a microsecond, so a sum of waits can miss its total by a little.
 _ROUNDING_SECONDS = 1e-5
 _RECONNECT_SPEEDUP = 50
-_PATIENCE_SECONDS = 3.0  # for a consumer that is expected to receive again
+_EXPECTED_RECEIVE_SECONDS = 3.0  # for a consumer that is expected to receive again
 _COMMIT_FAULT_FACTOR = 5  # of a timeout: each commit fault reconnects a worker, and repeats the work on all it holds
 
 
 class RelayLoop(Protocol):
     """See ``jmsish.contrib.relay.harness_loop``."""
 
-    connection: SharedConnection
+    connection: ManagedConnection
     stopping: Event
     error: BaseException | None
 
@@ -290,14 +290,14 @@ class System:
             return elapsed
 
         # A thread that never receives again must not make the wait time out.
-        patience = _PATIENCE_SECONDS if timeout is None else min(_PATIENCE_SECONDS, timeout / 2)
+        expected_seconds = _EXPECTED_RECEIVE_SECONDS if timeout is None else min(_EXPECTED_RECEIVE_SECONDS, timeout / 2)
         while True:
-            if (readings := self._read_all(patience)) is not None:
+            if (readings := self._read_all(expected_seconds)) is not None:
                 checks = {relay: relay.check_idle() for relay in self._list_relays()}
                 yield 0.0  # a thread or task that is still creating its consumer shows that by its next step
                 while not all(check.done() or relay.stopping.is_set() for relay, check in checks.items()):
                     yield read_elapsed()
-                is_unchanged = self._read_all(patience) == readings and self._list_relays() == list(checks)
+                is_unchanged = self._read_all(expected_seconds) == readings and self._list_relays() == list(checks)
                 if is_unchanged and self._are_outboxes_read():
                     timers = [*(each.until for each in readings), *(check.result() for check in checks.values())]
                     return min((timer for timer in timers if timer > self.clock()), default=math.inf)
@@ -335,7 +335,7 @@ class System:
             self.record.errors.append(error)
             self.record.timeline.add(f"{name} has stopped because of {summarize_error(error)}")
 
-    def _read_all(self, patience: float) -> list[Idle] | None:
+    def _read_all(self, expected_seconds: float) -> list[Idle] | None:
         """Return a reading of each component, or None if one is busy. The order follows the way of a send."""
         is_running = self.broker.is_running
         readings = [call_on(worker.loop, partial(self._read_worker, worker)) for worker in self._workers[:]]
@@ -346,7 +346,7 @@ class System:
             if (connection := reference()) is not None and connection not in of_relays:
                 token = read_quiet(connection, is_running, may_poll=connection in of_loops)
                 readings.append(None if token is None else Idle(math.inf, token))
-        token = self.consumers.read_idle(patience)
+        token = self.consumers.read_idle(expected_seconds)
         readings.append(None if token is None else Idle(math.inf, token))
         if is_running:
             readings.append(self.broker._call(self._read_broker))

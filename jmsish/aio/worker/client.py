@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from jmsish._api.deadline import Deadline
 from jmsish.aio.connection import Connection
 from jmsish.aio.consumer import MessageConsumer
-from jmsish.aio.pool import SharedConnection
+from jmsish.aio.pool import ManagedConnection
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
 from jmsish.aio.session_guard import SessionGuard
@@ -55,7 +55,7 @@ class Client:
     def abandon_send(self, outcome: Future[Any]) -> None:
         self.connection._driver.call(self.core.abandon_send, outcome)
 
-    async def create_shared_session(self) -> Session:
+    async def create_unguarded_session(self) -> Session:
         session = await self.connection.create_session()
         remove_guard(session)
         return session
@@ -129,18 +129,18 @@ async def close_session(session: Session, waits: bool = True) -> bool:
     return deadline.remaining() != 0
 
 
-async def close_without_waiting(shared: SharedConnection) -> None:
-    if (connection := shared._connection) is not None:
+async def close_without_waiting(managed: ManagedConnection) -> None:
+    if (connection := managed._connection) is not None:
         with suppress(JMSError):
             await connection._close(Deadline(connection._core, 0.0))
 
 
-def has_output(shared: SharedConnection) -> bool:
+def has_output(managed: ManagedConnection) -> bool:
     """Return whether frames, such as an acknowledgement, have yet to be written."""
-    return shared._connection is not None and shared._connection._core.output_size > 0
+    return managed._connection is not None and managed._connection._core.output_size > 0
 
 
-def may_use_broker(shared: SharedConnection, container_id: str) -> bool:
+def may_use_broker(managed: ManagedConnection, container_id: str) -> bool:
     """Return whether the broker with this container ID was the last to be reached, or none has been."""
-    remote = None if shared._connection is None else shared._connection._core.remote
+    remote = None if managed._connection is None else managed._connection._core.remote
     return remote is None or remote.container_id == container_id

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from jmsish.aio.concurrency import Lock, Semaphore
-from jmsish.aio.pool import SessionPool, SharedConnection
+from jmsish.aio.pool import ManagedConnection, SessionPool
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
 from jmsish.aio.worker.client import Client, awaits_outcome, start_send, wait_for_outcome
@@ -25,7 +25,7 @@ _SPARE_SESSIONS = 4
 _TRIAL_SECONDS = 1.0
 
 
-class _SharedProducer:
+class _ProducerSlot:
     """The producer for one destination, and its lock."""
 
     def __init__(self) -> None:
@@ -35,17 +35,17 @@ class _SharedProducer:
         """Whether a send to it has left its session alive."""
 
 
-class SharedSender:
+class NonTransactedSender:
     """Sends for any number of units at once. The connection's close ends its sessions."""
 
-    def __init__(self, connection: SharedConnection) -> None:
+    def __init__(self, connection: ManagedConnection) -> None:
         self.spare_sessions = SessionPool(connection, _SPARE_SESSIONS)
         self.has_spare_sessions = True
         self._connection = connection
         self._timeout = connection.settings.target.options.send_timeout or connection.settings.timeout
         self._session: Session | None = None
         self._opening = Semaphore(1)
-        self._targets: dict[Destination, _SharedProducer] = {}
+        self._targets: dict[Destination, _ProducerSlot] = {}
 
     def limit_spare_sessions(self, free: int) -> None:
         """Keep the spare sessions from taking those that listeners need. Call this before the first send."""
@@ -61,7 +61,7 @@ class SharedSender:
                 if self._session is not None:
                     with suppress(JMSError):
                         await self._session.close()
-                self._session = await Client(await self._connection.get()).create_shared_session()
+                self._session = await Client(await self._connection.get()).create_unguarded_session()
             return self._session
         finally:
             self._opening.release()
@@ -70,7 +70,7 @@ class SharedSender:
         """Start a send, and return the future of its outcome."""
         destination = send.destination
         while True:
-            target = self._targets.get(destination) or self._targets.setdefault(destination, _SharedProducer())
+            target = self._targets.get(destination) or self._targets.setdefault(destination, _ProducerSlot())
             if not await target.lock.acquire(self._timeout):
                 raise OperationTimeoutError(f"earlier sends to {destination} are blocked; nothing was sent")
             try:
@@ -87,14 +87,14 @@ class SharedSender:
             finally:
                 target.lock.release()
 
-    async def _attach(self, target: _SharedProducer, destination: Destination) -> MessageProducer:
+    async def _attach(self, target: _ProducerSlot, destination: Destination) -> MessageProducer:
         await self._detach(target)
         await self._evict_idle()
         target.is_permitted = False  # if this link ends too, the permission may have changed
         target.producer = await (await self.open()).create_producer(destination)
         return target.producer
 
-    async def _try_on_spare_session(self, target: _SharedProducer, send: OutgoingMessage) -> Future[Any] | None:
+    async def _try_on_spare_session(self, target: _ProducerSlot, send: OutgoingMessage) -> Future[Any] | None:
         """Make a send on a spare session, and return its outcome. Return None if the shared session must do."""
         # The spare sessions would slow down a worker that keeps meeting new destinations.
         if send.destination.is_temporary or len(self._targets) > _MAX_PRODUCERS or not self.has_spare_sessions:
@@ -125,7 +125,7 @@ class SharedSender:
                     target.lock.release()
 
     @staticmethod
-    async def _detach(target: _SharedProducer) -> None:
+    async def _detach(target: _ProducerSlot) -> None:
         producer, target.producer = target.producer, None
         if producer is not None:
             with suppress(JMSError):

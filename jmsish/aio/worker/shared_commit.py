@@ -8,20 +8,20 @@ from dataclasses import dataclass
 from time import time_ns
 
 from jmsish.aio.worker.committer import Committer
-from jmsish.aio.worker.receiver import Abandoned, Receiver, SharedReceiver
+from jmsish.aio.worker.receiver import Abandoned, DistributedReceiver, Receiver
 from jmsish.aio.worker.shared_transaction import HandOver, SharedTransaction
 from jmsish.app.history import FIRST_DELIVERY
 from jmsish.app.job import Job
-from jmsish.client.shared_consumer import SharedConsumer
+from jmsish.client.shared_consumer import Distributor
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 
 
-class SharedCommitReceiver(SharedReceiver):
+class SharedCommitReceiver(DistributedReceiver):
     """Also receives the messages that have failed after another unit handed them over."""
 
-    def __init__(self, owner: Receiver, shared: SharedConsumer, commits: SharedTransaction) -> None:
-        super().__init__(owner, shared)
+    def __init__(self, owner: Receiver, distributor: Distributor, commits: SharedTransaction) -> None:
+        super().__init__(owner, distributor)
         self.commits = commits
 
     async def receive(self) -> tuple[Message, Delivery] | None:

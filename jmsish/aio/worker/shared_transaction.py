@@ -26,9 +26,9 @@ from jmsish.aio.worker.client import (
     wait_until_read,
 )
 from jmsish.aio.worker.committer import create_blocked_error, drop_unwanted
-from jmsish.aio.worker.receiver import SharedReceiver, Unconfirmed
+from jmsish.aio.worker.receiver import DistributedReceiver, Unconfirmed
 from jmsish.aio.worker.task_pool import TaskPool
-from jmsish.app.commit_queue import PATIENCE_SECONDS, CommitQueue, Ticket
+from jmsish.app.commit_queue import CONFIRM_SECONDS, CommitQueue, Ticket
 from jmsish.app.context import OutgoingMessage
 from jmsish.app.job import Job
 from jmsish.app.routing import Dispatcher
@@ -71,7 +71,7 @@ class SharedTransaction:
         timeout: Seconds after which a send counts as blocked.
     """
 
-    def __init__(self, client: Client, receiver: SharedReceiver, dispatcher: Dispatcher, timeout: float) -> None:
+    def __init__(self, client: Client, receiver: DistributedReceiver, dispatcher: Dispatcher, timeout: float) -> None:
         concurrency = dispatcher.flow.concurrency
         assert receiver.transaction is not None
         self.queue: CommitQueue[HandOver] = CommitQueue(concurrency, timeout)
@@ -151,20 +151,20 @@ class SharedTransaction:
     async def _commit(self, offered: list[HandOver]) -> None:
         self._controller.presettles = False  # only its outcome shows which send has been refused
         started_at = monotonic()
-        patience = self.queue.choose_patience(offered)
+        confirm_seconds = self.queue.choose_confirm_seconds(offered)
         pending: _Pending = []
         failures: _Failures = {}
         batch: list[HandOver] = []
         for ticket in offered:
             if self._may_send(ticket):
                 batch.append(ticket)
-                await self._send(ticket, patience, pending, failures)
+                await self._send(ticket, confirm_seconds, pending, failures)
         if not batch:
             return
         if not failures:
             with suppress(Unconfirmed):  # usually, every send is soon accepted
-                return await self._end_transaction(batch, [outcome for _, _, outcome in pending], patience)
-        if await self._confirm(pending, patience, failures) and not failures:
+                return await self._end_transaction(batch, [outcome for _, _, outcome in pending], confirm_seconds)
+        if await self._confirm(pending, confirm_seconds, failures) and not failures:
             return await self._end_transaction(batch, (), 0)
         await self._receiver.session.rollback()
         if len(batch) > 1 or not failures:
@@ -172,7 +172,7 @@ class SharedTransaction:
             return
         [(ticket, (send, error))] = failures.items()
         if isinstance(error, OperationTimeoutError):
-            self.queue.on_stall(ticket, send.destination, started_at, monotonic())
+            self.queue.on_unconfirmed(ticket, send.destination, started_at, monotonic())
             self._postpone(ticket, send)
         else:
             self._blame(ticket, error)
@@ -188,13 +188,13 @@ class SharedTransaction:
                 return False
         return True
 
-    async def _send(self, ticket: HandOver, patience: float, pending: _Pending, failures: _Failures) -> None:
+    async def _send(self, ticket: HandOver, confirm_seconds: float, pending: _Pending, failures: _Failures) -> None:
         for index, send in enumerate(tuple(ticket.job.unsent)):
             try:
                 if index and self._producers.lacks_credit(send.destination):  # the earlier ones may be on their way
                     await wait_until_read(self._receiver.session, self._timeout)
                 producer = await self._producers.producer(send.destination)
-                limit_wait_for_credit(producer, min(patience, PATIENCE_SECONDS))
+                limit_wait_for_credit(producer, min(confirm_seconds, CONFIRM_SECONDS))
                 if ticket.variables is None:
                     outcome = await start_send(producer, send)
                 else:
@@ -206,7 +206,7 @@ class SharedTransaction:
                     failures[ticket] = send, error
                     break
 
-    async def _confirm(self, pending: _Pending, patience: float, failures: _Failures) -> bool:
+    async def _confirm(self, pending: _Pending, confirm_seconds: float, failures: _Failures) -> bool:
         """Wait for as long as outcomes keep arriving, add the failures, and return whether all sends were accepted."""
         missing = [outcome for _, _, outcome in pending]
         if not all(outcome.done() for outcome in missing):  # a large message may still be on its way
@@ -216,7 +216,7 @@ class SharedTransaction:
         while 0 < len(missing) < count:
             count = len(missing)
             with suppress(JMSError):
-                await wait_for_outcome(self._receiver.session, missing[-1], patience)
+                await wait_for_outcome(self._receiver.session, missing[-1], confirm_seconds)
             missing = [outcome for outcome in missing if not outcome.done()]
         are_accepted = True
         for ticket, send, outcome in pending:
@@ -240,14 +240,16 @@ class SharedTransaction:
 
     # The commit
 
-    async def _end_transaction(self, batch: list[HandOver], sends: Sequence[Future[Any]], patience: float) -> None:
+    async def _end_transaction(
+        self, batch: list[HandOver], sends: Sequence[Future[Any]], confirm_seconds: float
+    ) -> None:
         """Commit. Raise ``Unconfirmed``, and do nothing, unless the broker soon accepts ``sends``."""
         receiver = self._receiver
         taken: list[HandOver] = []
         refusal: JMSError | None
         answered = self.answered = Event()
         try:
-            if await receiver.commit([ticket.job.delivery for ticket in batch], False, sends, patience):
+            if await receiver.commit([ticket.job.delivery for ticket in batch], False, sends, confirm_seconds):
                 answered.set()
                 return await self._on_commit(batch)
             refusal = self._controller.loss or self._controller.rollback_reason

@@ -10,10 +10,10 @@ from functools import partial
 
 from jmsish._util.time import monotonic
 from jmsish.aio.concurrency import Event, Lock, Task
-from jmsish.aio.pool import SharedConnection
+from jmsish.aio.pool import ManagedConnection
 from jmsish.aio.worker.client import Client, close_without_waiting, has_output, may_use_broker
 from jmsish.aio.worker.list_unit import ListUnit
-from jmsish.aio.worker.sender import SharedSender
+from jmsish.aio.worker.sender import NonTransactedSender
 from jmsish.aio.worker.subscriber import Subscriber, TooFewSessions
 from jmsish.aio.worker.subscription import warn_of_stranded_retries
 from jmsish.aio.worker.unit import SLOW_HANDLER_SECONDS, Observer, Unit
@@ -42,12 +42,12 @@ class UnitSupervisor:
         has_peers: bool,
         clock: Clock,
     ) -> None:
-        self.connection = SharedConnection(settings)
+        self.connection = ManagedConnection(settings)
         self.ready = Event()  # set once the worker has stored this supervisor, which a handler's stop() needs
         self.stopping = Event()
         self.error: BaseException | None = None
         self.has_failed = False  # stays set after stop() has raised the error
-        self.sender = SharedSender(self.connection)
+        self.sender = NonTransactedSender(self.connection)
         self.observers = observers
         self.clock = clock
         self.timeout = settings.timeout

@@ -24,11 +24,11 @@ from typing import Any, NamedTuple, Protocol
 
 from jmsish._util.time import monotonic
 from jmsish.aio.concurrency import Event, HandlerRunner, Lock, call_observer
-from jmsish.aio.pool import SharedConnection
+from jmsish.aio.pool import ManagedConnection
 from jmsish.aio.worker.client import Client
 from jmsish.aio.worker.committer import AcknowledgingCommitter, Committer, TransactedCommitter
 from jmsish.aio.worker.receiver import Abandoned, Receiver
-from jmsish.aio.worker.sender import SharedSender
+from jmsish.aio.worker.sender import NonTransactedSender
 from jmsish.aio.worker.shared_commit import SharedCommitReceiver, SharedCommitter
 from jmsish.aio.worker.subscriber import Subscriber, SurplusUnit, TooFewSessions
 from jmsish.aio.worker.subscription import BacklogAtRisk
@@ -72,11 +72,11 @@ class _Sleep(NamedTuple):
     ends_with_consumer: bool
 
 
-class Shared(Protocol):
+class WorkerServices(Protocol):
     """What all the units of a running worker share."""
 
-    connection: SharedConnection
-    sender: SharedSender
+    connection: ManagedConnection
+    sender: NonTransactedSender
     stopping: Event
     observers: Sequence[Observer]
     clock: Clock
@@ -102,19 +102,19 @@ class Unit:
     _batch: BatchSizer
     _read_ahead: GroupReadAhead | None = None
 
-    def __init__(self, shared: Shared, subscriber: Subscriber, index: int, troubles: Troubles) -> None:
+    def __init__(self, services: WorkerServices, subscriber: Subscriber, index: int, troubles: Troubles) -> None:
         dispatcher = subscriber.dispatcher
         self.subscriber = subscriber
         self.index = index
         self.name = f"jmsish {dispatcher.default_listener.name} {'retry ' * subscriber.reads_retries}{index}"
-        self.reporter = Reporter(dispatcher, subscriber.source.destination, troubles, shared.timeout)
+        self.reporter = Reporter(dispatcher, subscriber.source.destination, troubles, services.timeout)
         self.started = Event()  # the first attempt to subscribe has ended
         self.is_surplus = False
         self.close_timed_out = False
-        self._shared = shared
-        self._is_stopping = shared.stopping.is_set
-        self._now = shared.clock.now
-        self._isolation = shared.isolation
+        self._services = services
+        self._is_stopping = services.stopping.is_set
+        self._now = services.clock.now
+        self._isolation = services.isolation
         self._dispatcher = dispatcher
         self._state = dispatcher.state
         self._only_listener = None if dispatcher.is_typed else dispatcher.default_listener
@@ -208,7 +208,7 @@ class Unit:
         """Take a closer look at a message, and wait until it is due."""
         if self._adds_retry_unit:
             self._adds_retry_unit = False
-            self._shared.add_retry_unit(self)
+            self._services.add_retry_unit(self)
         job.admit(self._dispatcher.retry_queue, self._now())
         if job.has_lost_lock:  # while it was unread
             await self._settle(keep=job)
@@ -431,14 +431,14 @@ class Unit:
         """Do what follows a message's commit. After a shared commit, this runs beside the unit."""
         if (reply := job.reply) is not None:
             await self._committer.send_reply(job, reply)
-        if self._shared.observers and (job.removal is None or job.removal.action is Action.DEAD_LETTER):
+        if self._services.observers and (job.removal is None or job.removal.action is Action.DEAD_LETTER):
             await self._notify(job)
         self.reporter.on_finished(job)
 
     async def _notify(self, job: Job) -> None:
         context = job.context or job.create_context()
         context.close()
-        for observer in self._shared.observers:
+        for observer in self._services.observers:
             try:
                 await call_observer(job.copy_variables(), observer, context, job.removal and job.removal.error)
             except Exception as failure:
@@ -464,7 +464,7 @@ class Unit:
     async def _sleep(self, until: float, ends_with_consumer: bool = True) -> None:
         """Wait for ``wake``, at most until a time on the worker's clock. Every wait on that clock is made here."""
         self._check_wanted(ends_with_consumer)
-        seconds = min(self._shared.clock.to_timeout(until), _CHECK_SECONDS if ends_with_consumer else math.inf)
+        seconds = min(self._services.clock.to_timeout(until), _CHECK_SECONDS if ends_with_consumer else math.inf)
         self._sleeping = _Sleep(until, self._wakeup, ends_with_consumer)
         await self._wakeup.wait(None if seconds == math.inf else seconds)
         self._sleeping = None
@@ -500,7 +500,7 @@ class Unit:
                     delay = _MIN_RECOVERY_DELAY if is_first else min(2 * delay, _MAX_RECOVERY_DELAY)
                     self.reporter.on_consumer_error(error, self._state.loss_count if self._has_lost_consumer else None)
                     self.started.set()
-                    await self._shared.stopping.wait(self._shared.clock.to_reconnect_delay(delay, is_first))
+                    await self._services.stopping.wait(self._services.clock.to_reconnect_delay(delay, is_first))
         self.reporter.resume()
 
     async def _wait_for_oversized_message(self) -> None:
@@ -511,17 +511,17 @@ class Unit:
             await self._sleep(until, ends_with_consumer=False)
 
     async def _consume(self) -> None:
-        shared = self._shared
+        services = self._services
         self._has_lost_consumer = False
         subscribed_at = self._now()
-        client = Client(await shared.connection.get())
-        receiver = self._receiver = await self.subscriber.open(client, shared.has_session(self, client))
+        client = Client(await services.connection.get())
+        receiver = self._receiver = await self.subscriber.open(client, services.has_session(self, client))
         transacted = self.subscriber.transacted
-        timeout = client.options.send_timeout or shared.timeout
-        parts = client, receiver, self._state, shared.sender, shared.stopping, timeout, self._on_blocked
+        timeout = client.options.send_timeout or services.timeout
+        parts = client, receiver, self._state, services.sender, services.stopping, timeout, self._on_blocked
         if shares_commits := isinstance(receiver, SharedCommitReceiver):
             self._committer = SharedCommitter(
-                *parts, receiver.commits, self._jobs, self._finish, bool(shared.observers)
+                *parts, receiver.commits, self._jobs, self._finish, bool(services.observers)
             )
         else:
             self._committer = (TransactedCommitter if transacted else AcknowledgingCommitter)(*parts)
@@ -568,7 +568,7 @@ class Unit:
         if self.index == 0 and not subscriber.reads_retries:
             self.reporter.on_listening()
             if not self._has_subscribed:
-                self._shared.check_retry_queue(subscriber, client)
+                self._services.check_retry_queue(subscriber, client)
         if self._state.stalled_at:  # as after a crash, the first message may be a suspect
             self._isolation.doubt(subscriber)
         self._has_subscribed = True
@@ -578,13 +578,13 @@ class Unit:
     async def _prepare_targets(self, client: Client) -> None:
         """Check the sessions, and where failed messages go. No unit of the listener handles a message before that."""
         listeners = self._dispatcher.listeners.values()
-        while not await self._shared.preparation_lock.acquire(_CHECK_SECONDS):
+        while not await self._services.preparation_lock.acquire(_CHECK_SECONDS):
             self._check_wanted()
         try:
             if not self._state.has_targets:
-                self._shared.check_sessions(client, self.subscriber.transacted)
+                self._services.check_sessions(client, self.subscriber.transacted)
                 if not self.subscriber.transacted:
-                    await self._shared.sender.open()  # without it, no message could even be dead-lettered
+                    await self._services.sender.open()  # without it, no message could even be dead-lettered
                     self.reporter.warn_of_duplicates(client.vendor)
                 if (queue := self._dispatcher.retry_queue) is not None:
                     delays = [delay for listener in listeners for delay in listener.policy.requeue_delays]
@@ -598,7 +598,7 @@ class Unit:
                             self.reporter.warn_of_dead_letter_queue(target, error)
                 self._state.has_targets = True
         finally:
-            self._shared.preparation_lock.release()
+            self._services.preparation_lock.release()
 
     # For the worker's other threads and tasks
 

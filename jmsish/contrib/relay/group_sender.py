@@ -35,7 +35,7 @@ from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.sync.producer import MessageProducer
 from jmsish.sync.session import Session
 
-_PATIENCE = 0.1
+_MAX_SILENCE_SECONDS = 0.1
 """Seconds without any outcome or credit, after which the other rows no longer wait for a destination."""
 
 _POLL_SECONDS = 0.001
@@ -176,7 +176,7 @@ class GroupSender(RowSender):
                 continue
             if not awaits_credit and not any(state.unconfirmed for state in states):
                 return
-            remaining = min(read_at + SLICE_SECONDS, progressed_at + _PATIENCE) - monotonic()
+            remaining = min(read_at + SLICE_SECONDS, progressed_at + _MAX_SILENCE_SECONDS) - monotonic()
             if remaining <= 0:
                 return
             if self._receive_outcome(min(remaining, _POLL_SECONDS)):
@@ -280,7 +280,10 @@ class GroupSender(RowSender):
                 return
             while len(rows) > 1 and state.unconfirmed:
                 self._exchange_frames()
-                if not self._receive_outcome(_POLL_SECONDS) and monotonic() > state.progressed_at + _PATIENCE:
+                if (
+                    not self._receive_outcome(_POLL_SECONDS)
+                    and monotonic() > state.progressed_at + _MAX_SILENCE_SECONDS
+                ):
                     return
             if state.unconfirmed or not state.has_set_aside or monotonic() > end or self._source.stop_by:
                 return
@@ -379,7 +382,7 @@ def _wait_for_credit(producer: MessageProducer) -> bool:
 
     def wait() -> Procedure[None]:
         if not _can_send(core):
-            yield from core.wait_for_credit(driver.time() + _PATIENCE)
+            yield from core.wait_for_credit(driver.time() + _MAX_SILENCE_SECONDS)
 
     with suppress(OperationTimeoutError):
         driver.run(wait())

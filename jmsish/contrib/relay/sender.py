@@ -30,7 +30,7 @@ from jmsish.contrib.storage import Row, Selection, describe_error, now_milliseco
 from jmsish.errors import JMSError, OperationTimeoutError, UnsupportedFeatureError
 from jmsish.profiles import missing_at
 from jmsish.profiles.profile import DELAY
-from jmsish.sync.pool import CachingSession, SharedConnection
+from jmsish.sync.pool import CachingSession, ManagedConnection
 from jmsish.sync.producer import MessageProducer
 
 _log = logging.getLogger("jmsish.app")
@@ -83,7 +83,7 @@ class RowSender:
     """
 
     def __init__(self, settings: ConnectionSettings, max_pause: float | None, source: RowSource) -> None:
-        self.connection = SharedConnection(settings)
+        self.connection = ManagedConnection(settings)
         self.problem: str | None = None
         self.due_at = float("inf")
         self.unrouted = UnroutedSends("the relay")

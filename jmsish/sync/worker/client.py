@@ -21,7 +21,7 @@ from jmsish.errors import JMSError
 from jmsish.modes import DeliveryMode
 from jmsish.sync.connection import Connection
 from jmsish.sync.consumer import MessageConsumer
-from jmsish.sync.pool import SharedConnection
+from jmsish.sync.pool import ManagedConnection
 from jmsish.sync.producer import MessageProducer
 from jmsish.sync.session import Session
 from jmsish.sync.session_guard import SessionGuard
@@ -56,7 +56,7 @@ class Client:
     def abandon_send(self, outcome: Future[Any]) -> None:
         self.connection._driver.call(self.core.abandon_send, outcome)
 
-    def create_shared_session(self) -> Session:
+    def create_unguarded_session(self) -> Session:
         session = self.connection.create_session()
         remove_guard(session)
         return session
@@ -128,18 +128,18 @@ def close_session(session: Session, waits: bool = True) -> bool:
     return deadline.remaining() != 0
 
 
-def close_without_waiting(shared: SharedConnection) -> None:
-    if (connection := shared._connection) is not None:
+def close_without_waiting(managed: ManagedConnection) -> None:
+    if (connection := managed._connection) is not None:
         with suppress(JMSError):
             connection._close(Deadline(connection._core, 0.0))
 
 
-def has_output(shared: SharedConnection) -> bool:
+def has_output(managed: ManagedConnection) -> bool:
     """Return whether frames, such as an acknowledgement, have yet to be written."""
-    return shared._connection is not None and shared._connection._core.output_size > 0
+    return managed._connection is not None and managed._connection._core.output_size > 0
 
 
-def may_use_broker(shared: SharedConnection, container_id: str) -> bool:
+def may_use_broker(managed: ManagedConnection, container_id: str) -> bool:
     """Return whether the broker with this container ID was the last to be reached, or none has been."""
-    remote = None if shared._connection is None else shared._connection._core.remote
+    remote = None if managed._connection is None else managed._connection._core.remote
     return remote is None or remote.container_id == container_id

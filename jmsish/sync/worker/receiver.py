@@ -20,7 +20,7 @@ from jmsish.app.routing import Dispatcher
 from jmsish.client.errors import error_for_outcome
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import Procedure, StepFuture
-from jmsish.client.shared_consumer import Redelivery, SharedConsumer
+from jmsish.client.shared_consumer import Distributor, Redelivery
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, TransactionRolledBackError
@@ -68,12 +68,12 @@ class Receiver:
         if (position := self._core.resume_point) is not None:
             session._core.resume_points[self._core.destination] = position
 
-    def share(self, extra_waiting: int, inspect: Callable[[Delivery], Redelivery]) -> SharedConsumer:
-        return SharedConsumer(self._core, self.held, extra_waiting, inspect)
+    def create_distributor(self, extra_waiting: int, inspect: Callable[[Delivery], Redelivery]) -> Distributor:
+        return Distributor(self._core, self.held, extra_waiting, inspect)
 
-    def join(self, shared: SharedConsumer) -> bool:
+    def join(self, distributor: Distributor) -> bool:
         """Add a unit to the shared consumer, unless that has closed."""
-        return self._driver.call(shared.join)
+        return self._driver.call(distributor.join)
 
     def receive(self) -> tuple[Message, Delivery] | None:
         """Wait for a message. Only a shared consumer returns None, when another unit has taken its messages back.
@@ -229,7 +229,7 @@ class Receiver:
         return self._driver.call(lambda: self._core.waiter)
 
     def commit(
-        self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], patience: float
+        self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], confirm_seconds: float
     ) -> bool:
         """Accept messages in the transaction, and commit it. Return False, and do neither, if that cannot succeed.
 
@@ -237,14 +237,14 @@ class Receiver:
             deliveries: The messages.
             requests_next: Whether to ask for one more message in the same write.
             sends: The outcomes of the sends that the caller has not checked yet.
-            patience: Seconds to wait for those.
+            confirm_seconds: Seconds to wait for those.
 
         Raises:
             Unconfirmed: The caller must check those outcomes itself. Nothing has been done.
         """
         try:
             if not self.is_traced:
-                steps = self._commit(deliveries, requests_next, sends, self._driver.time() + patience)
+                steps = self._commit(deliveries, requests_next, sends, self._driver.time() + confirm_seconds)
                 return self._driver.run(steps, delegates=bool(sends) and not sends[-1].done())
             if sends:
                 raise Unconfirmed
@@ -298,13 +298,13 @@ class Receiver:
         return close_session(self.session, waits=not self.returned.has_timed_out)
 
 
-class SharedReceiver(Receiver):
+class DistributedReceiver(Receiver):
     """One unit's use of a shared consumer. Its ``prefetch`` is this unit's part of the whole."""
 
-    def __init__(self, owner: Receiver, shared: SharedConsumer) -> None:
+    def __init__(self, owner: Receiver, distributor: Distributor) -> None:
         super().__init__(owner.session, owner.consumer, owner.held, owner.returned)
         self._arrival: Future[Delivery | None] | None = None
-        self._shared = shared
+        self._distributor = distributor
 
     def receive(self) -> tuple[Message, Delivery] | None:
         started = time_ns()
@@ -312,14 +312,14 @@ class SharedReceiver(Receiver):
         if (received := self.receive_now(started)) is not None:
             return received
         self._arrival = StepFuture()
-        delivery = self._driver.run(self._shared.receive(self._arrival))
-        if delivery is None and self._shared.is_closed:
+        delivery = self._driver.run(self._distributor.receive(self._arrival))
+        if delivery is None and self._distributor.is_closed:
             self._core.check()
             raise Abandoned
         return self._read(delivery, started)
 
     def receive_now(self, started: int) -> tuple[Message, Delivery] | None:
-        if not self._shared.has_backlog or (delivery := self._driver.call(self._shared.receive_now)) is None:
+        if not self._distributor.has_backlog or (delivery := self._driver.call(self._distributor.receive_now)) is None:
             return None
         if self._core.session.connection.output_size:  # with threads, even an empty flush costs system calls
             self._driver.flush_soon()
@@ -327,37 +327,37 @@ class SharedReceiver(Receiver):
 
     def poll(self) -> tuple[Message, Delivery] | None:
         started = time_ns()
-        return self._read(self._driver.run(self.session._request(self._shared.poll())), started)
+        return self._read(self._driver.run(self.session._request(self._distributor.poll())), started)
 
     def receive_arrived(self) -> tuple[Message, Delivery] | None:
         started = time_ns()
         self._driver.refresh()
-        return self._read(self._driver.call(self._shared.receive_now), started)
+        return self._read(self._driver.call(self._distributor.receive_now), started)
 
     @property
     def has_backlog(self) -> bool:
-        return self._shared.has_backlog
+        return self._distributor.has_backlog
 
     def set_prefetch(self, prefetch: int) -> None:
         if prefetch != self.prefetch:
-            self._driver.call(self._shared.add_prefetch, prefetch - self.prefetch)
+            self._driver.call(self._distributor.add_prefetch, prefetch - self.prefetch)
             self.prefetch = prefetch
 
     def stop_prefetching(self) -> None:
         self.set_prefetch(0)  # the unread messages are not this unit's
 
     def _take_back(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
-        self._driver.run(self._shared.take_back(deliveries, steps))
+        self._driver.run(self._distributor.take_back(deliveries, steps))
 
     def interrupt(self) -> None:
-        self._driver.call(self._shared.close)
+        self._driver.call(self._distributor.close)
 
     @property
     def has_ended(self) -> bool:
-        return self._shared.is_closed
+        return self._distributor.is_closed
 
     def read_awaited_arrival(self) -> object:
-        return self._driver.call(lambda: self._arrival if self._shared.awaits(self._arrival) else None)
+        return self._driver.call(lambda: self._arrival if self._distributor.awaits(self._arrival) else None)
 
     def acknowledge(self, jobs: Sequence[Job]) -> bool:
         deliveries = [job.delivery for job in jobs]
@@ -366,7 +366,7 @@ class SharedReceiver(Receiver):
         if self.is_traced and self._driver.call(self.held.accept, deliveries):
             for job in jobs:
                 job.message.acknowledge()  # this adds the span
-        self._driver.call(self._shared.acknowledge, deliveries)
+        self._driver.call(self._distributor.acknowledge, deliveries)
         self._driver.flush_soon()
         return True
 
@@ -376,21 +376,21 @@ class SharedReceiver(Receiver):
 
     def finish(self, deliveries: Sequence[Delivery]) -> None:
         """Let the groups of these messages go on."""
-        if self._driver.call(self._shared.finish, deliveries):
+        if self._driver.call(self._distributor.finish, deliveries):
             self._driver.flush_soon()
 
     def hand_back(self, delivery: Delivery) -> None:
-        self._driver.call(self._shared.hand_back, delivery)
+        self._driver.call(self._distributor.hand_back, delivery)
         self._driver.flush_soon()
 
     def give_up(self, deliveries: Sequence[Delivery]) -> None:
-        self._driver.call(self._shared.give_up, deliveries)
+        self._driver.call(self._distributor.give_up, deliveries)
         self._driver.flush_soon()
 
     def release_early(self) -> None:
         """Stop receiving, and give back the messages that no unit will handle, now and as more become known."""
         with suppress(JMSError):  # the last unit's close then returns them
-            self._driver.run(self._shared.release_early())
+            self._driver.run(self._distributor.release_early())
             self._driver.flush()
 
     def forget_taken_back(self, deliveries: Sequence[Delivery]) -> None:
@@ -398,9 +398,9 @@ class SharedReceiver(Receiver):
         self._take_back(deliveries, self._release_unread())
 
     def close(self, unfinished: Sequence[Delivery]) -> bool:
-        is_last = self._driver.call(self._shared.leave, unfinished)
+        is_last = self._driver.call(self._distributor.leave, unfinished)
         self._driver.flush()  # the last acknowledgements
         return not is_last or self._close_consumer()
 
     def _close_consumer(self) -> bool:
-        return super().close(self._driver.call(self._shared.take_unfinished))
+        return super().close(self._driver.call(self._distributor.take_unfinished))

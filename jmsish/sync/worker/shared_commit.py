@@ -10,19 +10,19 @@ from time import time_ns
 
 from jmsish.app.history import FIRST_DELIVERY
 from jmsish.app.job import Job
-from jmsish.client.shared_consumer import SharedConsumer
+from jmsish.client.shared_consumer import Distributor
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 from jmsish.sync.worker.committer import Committer
-from jmsish.sync.worker.receiver import Abandoned, Receiver, SharedReceiver
+from jmsish.sync.worker.receiver import Abandoned, DistributedReceiver, Receiver
 from jmsish.sync.worker.shared_transaction import HandOver, SharedTransaction
 
 
-class SharedCommitReceiver(SharedReceiver):
+class SharedCommitReceiver(DistributedReceiver):
     """Also receives the messages that have failed after another unit handed them over."""
 
-    def __init__(self, owner: Receiver, shared: SharedConsumer, commits: SharedTransaction) -> None:
-        super().__init__(owner, shared)
+    def __init__(self, owner: Receiver, distributor: Distributor, commits: SharedTransaction) -> None:
+        super().__init__(owner, distributor)
         self.commits = commits
 
     def receive(self) -> tuple[Message, Delivery] | None:

@@ -16,7 +16,7 @@ from contextvars import Context
 from typing import Any
 
 from jmsish._util.time import monotonic
-from jmsish.app.commit_queue import PATIENCE_SECONDS, CommitQueue, Ticket
+from jmsish.app.commit_queue import CONFIRM_SECONDS, CommitQueue, Ticket
 from jmsish.app.context import OutgoingMessage
 from jmsish.app.job import Job
 from jmsish.app.routing import Dispatcher
@@ -34,7 +34,7 @@ from jmsish.sync.worker.client import (
     wait_until_read,
 )
 from jmsish.sync.worker.committer import create_blocked_error, drop_unwanted
-from jmsish.sync.worker.receiver import SharedReceiver, Unconfirmed
+from jmsish.sync.worker.receiver import DistributedReceiver, Unconfirmed
 from jmsish.sync.worker.task_pool import TaskPool
 
 _MAX_PRODUCERS = 1024
@@ -72,7 +72,7 @@ class SharedTransaction:
         timeout: Seconds after which a send counts as blocked.
     """
 
-    def __init__(self, client: Client, receiver: SharedReceiver, dispatcher: Dispatcher, timeout: float) -> None:
+    def __init__(self, client: Client, receiver: DistributedReceiver, dispatcher: Dispatcher, timeout: float) -> None:
         concurrency = dispatcher.flow.concurrency
         assert receiver.transaction is not None
         self.queue: CommitQueue[HandOver] = CommitQueue(concurrency, timeout)
@@ -152,20 +152,20 @@ class SharedTransaction:
     def _commit(self, offered: list[HandOver]) -> None:
         self._controller.presettles = False  # only its outcome shows which send has been refused
         started_at = monotonic()
-        patience = self.queue.choose_patience(offered)
+        confirm_seconds = self.queue.choose_confirm_seconds(offered)
         pending: _Pending = []
         failures: _Failures = {}
         batch: list[HandOver] = []
         for ticket in offered:
             if self._may_send(ticket):
                 batch.append(ticket)
-                self._send(ticket, patience, pending, failures)
+                self._send(ticket, confirm_seconds, pending, failures)
         if not batch:
             return
         if not failures:
             with suppress(Unconfirmed):  # usually, every send is soon accepted
-                return self._end_transaction(batch, [outcome for _, _, outcome in pending], patience)
-        if self._confirm(pending, patience, failures) and not failures:
+                return self._end_transaction(batch, [outcome for _, _, outcome in pending], confirm_seconds)
+        if self._confirm(pending, confirm_seconds, failures) and not failures:
             return self._end_transaction(batch, (), 0)
         self._receiver.session.rollback()
         if len(batch) > 1 or not failures:
@@ -173,7 +173,7 @@ class SharedTransaction:
             return
         [(ticket, (send, error))] = failures.items()
         if isinstance(error, OperationTimeoutError):
-            self.queue.on_stall(ticket, send.destination, started_at, monotonic())
+            self.queue.on_unconfirmed(ticket, send.destination, started_at, monotonic())
             self._postpone(ticket, send)
         else:
             self._blame(ticket, error)
@@ -189,13 +189,13 @@ class SharedTransaction:
                 return False
         return True
 
-    def _send(self, ticket: HandOver, patience: float, pending: _Pending, failures: _Failures) -> None:
+    def _send(self, ticket: HandOver, confirm_seconds: float, pending: _Pending, failures: _Failures) -> None:
         for index, send in enumerate(tuple(ticket.job.unsent)):
             try:
                 if index and self._producers.lacks_credit(send.destination):  # the earlier ones may be on their way
                     wait_until_read(self._receiver.session, self._timeout)
                 producer = self._producers.producer(send.destination)
-                limit_wait_for_credit(producer, min(patience, PATIENCE_SECONDS))
+                limit_wait_for_credit(producer, min(confirm_seconds, CONFIRM_SECONDS))
                 if ticket.variables is None:
                     outcome = start_send(producer, send)
                 else:
@@ -207,7 +207,7 @@ class SharedTransaction:
                     failures[ticket] = send, error
                     break
 
-    def _confirm(self, pending: _Pending, patience: float, failures: _Failures) -> bool:
+    def _confirm(self, pending: _Pending, confirm_seconds: float, failures: _Failures) -> bool:
         """Wait for as long as outcomes keep arriving, add the failures, and return whether all sends were accepted."""
         missing = [outcome for _, _, outcome in pending]
         if not all(outcome.done() for outcome in missing):  # a large message may still be on its way
@@ -217,7 +217,7 @@ class SharedTransaction:
         while 0 < len(missing) < count:
             count = len(missing)
             with suppress(JMSError):
-                wait_for_outcome(self._receiver.session, missing[-1], patience)
+                wait_for_outcome(self._receiver.session, missing[-1], confirm_seconds)
             missing = [outcome for outcome in missing if not outcome.done()]
         are_accepted = True
         for ticket, send, outcome in pending:
@@ -241,14 +241,14 @@ class SharedTransaction:
 
     # The commit
 
-    def _end_transaction(self, batch: list[HandOver], sends: Sequence[Future[Any]], patience: float) -> None:
+    def _end_transaction(self, batch: list[HandOver], sends: Sequence[Future[Any]], confirm_seconds: float) -> None:
         """Commit. Raise ``Unconfirmed``, and do nothing, unless the broker soon accepts ``sends``."""
         receiver = self._receiver
         taken: list[HandOver] = []
         refusal: JMSError | None
         answered = self.answered = Event()
         try:
-            if receiver.commit([ticket.job.delivery for ticket in batch], False, sends, patience):
+            if receiver.commit([ticket.job.delivery for ticket in batch], False, sends, confirm_seconds):
                 answered.set()
                 return self._on_commit(batch)
             refusal = self._controller.loss or self._controller.rollback_reason

@@ -16,10 +16,10 @@ from jmsish.app.reporting import Troubles
 from jmsish.app.routing import Dispatcher, Source
 from jmsish.app.settings import ConnectionSettings
 from jmsish.sync.concurrency import Event, Lock, Task
-from jmsish.sync.pool import SharedConnection
+from jmsish.sync.pool import ManagedConnection
 from jmsish.sync.worker.client import Client, close_without_waiting, has_output, may_use_broker
 from jmsish.sync.worker.list_unit import ListUnit
-from jmsish.sync.worker.sender import SharedSender
+from jmsish.sync.worker.sender import NonTransactedSender
 from jmsish.sync.worker.subscriber import Subscriber, TooFewSessions
 from jmsish.sync.worker.subscription import warn_of_stranded_retries
 from jmsish.sync.worker.unit import SLOW_HANDLER_SECONDS, Observer, Unit
@@ -43,12 +43,12 @@ class UnitSupervisor:
         has_peers: bool,
         clock: Clock,
     ) -> None:
-        self.connection = SharedConnection(settings)
+        self.connection = ManagedConnection(settings)
         self.ready = Event()  # set once the worker has stored this supervisor, which a handler's stop() needs
         self.stopping = Event()
         self.error: BaseException | None = None
         self.has_failed = False  # stays set after stop() has raised the error
-        self.sender = SharedSender(self.connection)
+        self.sender = NonTransactedSender(self.connection)
         self.observers = observers
         self.clock = clock
         self.timeout = settings.timeout

@@ -43,6 +43,10 @@ _SINCE_0_3_0 = (*_SINCE_0_2_0, "tests/docs/test_recipes.py")
 _SINCE_0_5_0 = (*_SINCE_0_3_0, "tests/integration/testing")
 # 0.6.0 moved the tests of the manual and of the API into tests/compatibility.
 _SINCE_0_6_0 = tuple(re.sub(r"^tests/(?=docs/|api/)", "tests/compatibility/", path) for path in _SINCE_0_5_0)
+_RENAMED_SINCE_0_6_0 = {
+    "system._PATIENCE_SECONDS": "system._EXPECTED_RECEIVE_SECONDS",
+    '"choose_patience"': '"choose_confirm_seconds"',
+}
 _MOVED_IN_0_6_0 = {
     "from jmsish import _time": "from jmsish._util import time as _time",
     "connection._core.declarer": 'getattr(connection._core.provisioner, "declarer", None)',
@@ -154,6 +158,6 @@ _ALL = (
     ),
     Release("6a2b755", "0.4.0", _SINCE_0_3_0, replacements=_MOVED_IN_0_5_0, keyword=_TWO_VARIANTS),
     Release("7f1990c", "0.5.0", _SINCE_0_5_0, replacements=_MOVED_IN_0_6_0, keyword=_TWO_VARIANTS),
-    Release("d6867f7", "0.6.0", _SINCE_0_6_0),
+    Release("d6867f7", "0.6.0", _SINCE_0_6_0, replacements=_RENAMED_SINCE_0_6_0),
 )
 RELEASES = {release.commit: release for release in _ALL}

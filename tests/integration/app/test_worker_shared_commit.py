@@ -263,7 +263,7 @@ def test_stop_does_not_wait_for_a_target_that_is_read_slowly(site, app, monkeypa
 @pytest.mark.slow
 def test_short_probe_ends_a_stall(app, monkeypatch):
     monkeypatch.setattr("jmsish.app.commit_queue._REST_FACTOR", 1e6)  # no long probe is ever due
-    monkeypatch.setattr(CommitQueue, "on_stall", record_calls(CommitQueue.on_stall, stalls := []))
+    monkeypatch.setattr(CommitQueue, "on_unconfirmed", record_calls(CommitQueue.on_unconfirmed, stalls := []))
     with open_site() as site:
         site.broker.declare_exchange("gate", type="fanout").bind(site.broker.declare_queue("behind").name)
         worker = app.Worker(site.url, timeout=2 * TIMEOUT)

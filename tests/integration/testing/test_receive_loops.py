@@ -21,7 +21,7 @@ WORK_SECONDS = 0.005  # much longer than a wait that misses the work
 
 @pytest.fixture(autouse=True)
 def _patient_under_load(monkeypatch):
-    monkeypatch.setattr("jmsish.testing.system._PATIENCE_SECONDS", TIMEOUT)
+    monkeypatch.setattr("jmsish.testing.system._EXPECTED_RECEIVE_SECONDS", TIMEOUT)
 
 
 @contextmanager

@@ -145,7 +145,7 @@ def test_batch_that_is_blocked_by_its_own_sends_goes_on(server, batch_size, monk
         return outcome
 
     monkeypatch.setattr(committer, "start_send", start_send)
-    monkeypatch.setattr(committer, "_BATCH_PATIENCE_SECONDS", TIMEOUT)
+    monkeypatch.setattr(committer, "_BATCH_CONFIRM_SECONDS", TIMEOUT)
     flow = Flow(server, "blocked", send_timeout=0.2)
     flow.listen(batch_size=batch_size, max_pause=None)
     bodies = flow.feed([body.ljust(1000) for body in numbers(60)])

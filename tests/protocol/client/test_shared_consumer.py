@@ -5,7 +5,7 @@ import pytest
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import StepFuture
 from jmsish.client.redelivery import with_delivery_count
-from jmsish.client.shared_consumer import Redelivery, SharedConsumer
+from jmsish.client.shared_consumer import Distributor, Redelivery
 from jmsish.codec.message import encode_message
 from jmsish.codec.states import RELEASED
 from jmsish.engine.transfers import OutgoingStream
@@ -21,7 +21,7 @@ class Rig:
         self.peer, self.verdicts, self.waits = Peer(prefetch_bytes=None), verdicts, {}
         consumer = self.peer.consumer(self.peer.session(AcknowledgeMode.INDIVIDUAL), prefetch=0)
         held = HeldDeliveries(consumer, on_loss=lambda: None)
-        self.shared = SharedConsumer(consumer, held, 32, lambda delivery: verdicts[delivery.context.body])
+        self.shared = Distributor(consumer, held, 32, lambda delivery: verdicts[delivery.context.body])
         self.consumer = consumer
         self.peer.take_log()
 

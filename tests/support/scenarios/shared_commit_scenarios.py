@@ -251,7 +251,7 @@ class SharedCommitScenarios:
 
     def test_wait_for_credit_does_not_grow_with_the_wait_for_outcomes(self, site, app, monkeypatch):
         """The latter doubles each time that a message with many sends fills a queue by itself."""
-        monkeypatch.setattr(CommitQueue, "choose_patience", lambda queue, batch: 2 * TIMEOUT)
+        monkeypatch.setattr(CommitQueue, "choose_confirm_seconds", lambda queue, batch: 2 * TIMEOUT)
         worker, full = app.Worker(site.url, timeout=2 * TIMEOUT), site.create_full_queue("block")
         hold_commits(monkeypatch, lambda tickets: len(tickets) == 20)
         forward(site, worker, send_also(full, ["3"]))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from jmsish.app.batching import MAX_AUTOMATIC_BATCH, BatchSizer, limit_shared
+from jmsish.app.batching import MAX_AUTOMATIC_BATCH, BatchSizer, limit_held_redeliveries
 from jmsish.app.history import UNLIMITED, History
 from jmsish.app.listener_state import ListenerState
 from jmsish.app.routing import Flow
@@ -79,4 +79,4 @@ def test_batch_grows_only_after_one_without_trouble():
     [(History(max_held=16), [16, 16]), (History(max_held=1), [1, 4]), (History(is_suspect=True), [1, 4])],
 )
 def test_shared_consumer_keeps_room_beside_an_ungrouped_redelivery(history, limits):
-    assert [limit_shared(history, is_grouped) for is_grouped in (True, False)] == limits
+    assert [limit_held_redeliveries(history, is_grouped) for is_grouped in (True, False)] == limits

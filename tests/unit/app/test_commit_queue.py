@@ -117,10 +117,10 @@ def run_stalled(queue, seconds, short_probe_cost=0.1):
         batch = queue.take(now)
         for ticket in batch:
             if not queue.must_wait(ticket, OUT):
-                patience = queue.choose_patience([ticket])
-                tries.append((now, patience, ticket))
-                started_at, now = now, now + max(patience, short_probe_cost)
-                queue.on_stall(ticket, OUT, started_at, now)
+                waited = queue.choose_confirm_seconds([ticket])
+                tries.append((now, waited, ticket))
+                started_at, now = now, now + max(waited, short_probe_cost)
+                queue.on_unconfirmed(ticket, OUT, started_at, now)
             ticket.blocked_at = None
             assert queue.postpone(ticket, OUT, now)
         now = now if batch else now + 0.1
@@ -129,8 +129,8 @@ def run_stalled(queue, seconds, short_probe_cost=0.1):
 
 def test_long_probes_double_and_take_turns_among_the_messages(queue):
     first, second = add(queue, 2)
-    long_probes = [(patience, ticket) for _, patience, ticket in run_stalled(queue, 300) if patience > 0.1]
-    assert [patience for patience, _ in long_probes] == [0.6, 1.2, 2.4, 4.8, 9.6, 10, 10]
+    long_probes = [(waited, ticket) for _, waited, ticket in run_stalled(queue, 300) if waited > 0.1]
+    assert [waited for waited, _ in long_probes] == [0.6, 1.2, 2.4, 4.8, 9.6, 10, 10]
     assert [ticket for _, ticket in long_probes[:4]] == [first, first, second, first]
 
 
@@ -143,12 +143,12 @@ def test_end_of_a_long_stall_is_noticed_within_about_a_second(queue):
 @pytest.mark.parametrize("short_probe_cost", [0.1, 0.5])
 def test_probes_leave_most_of_the_time_to_other_messages(queue, short_probe_cost):
     add(queue, 3)
-    assert sum(max(patience, short_probe_cost) for _, patience, _ in run_stalled(queue, 300, short_probe_cost)) < 75
+    assert sum(max(waited, short_probe_cost) for _, waited, _ in run_stalled(queue, 300, short_probe_cost)) < 75
 
 
 def test_commit_ends_the_stall_of_its_own_destination_only(queue):
     [ticket] = add(queue)
-    queue.on_stall(ticket, OUT, 0, 0.6)
+    queue.on_unconfirmed(ticket, OUT, 0, 0.6)
     queue.on_commit(add(queue, target=Queue("other")))
     assert queue.must_wait(ticket, OUT) and not queue.must_wait(ticket, Queue("other"))
     queue.on_commit(add(queue))
