@@ -1,5 +1,6 @@
 """The manual's workers and the example shops on an empty RabbitMQ 4, with `jms.declare=true` in their URL."""
 
+import json
 import os
 import re
 import subprocess
@@ -12,7 +13,7 @@ import pytest
 import jmsish
 from tests.interop.loss.declaring_shop import DeclaringShop
 from tests.interop.support import TIMEOUT, on_brokers
-from tests.support.app import take, wait_for
+from tests.support.app import run_until, take, take_bodies, wait_for
 from tests.support.docs.pages import CHECK_WEB_GUIDE, PYTEST, ROOT, code_blocks, run_python
 from tests.support.monitoring import probes, report
 from tests.support.platforms import PythonProcess
@@ -20,6 +21,7 @@ from tests.support.supervised_shop import run_with_kills
 
 pytestmark = on_brokers("rabbitmq")
 
+RABBITMQ_PAGE = "docs/brokers/rabbitmq.md"
 APPLICATIONS = ROOT / "examples" / "applications"
 MANAGE = APPLICATIONS / "django_shop" / "manage.py"
 POST_ORDER = """
@@ -78,6 +80,64 @@ def test_readme_worker(server, vhost, url, tmp_path):
         assert take(url, "invoices")[0].json() == {"order": 7}
         wait_for(lambda: report(monitoring)["workers"][0]["listeners"][0]["processed"] == 1)
     assert sorted(server.list_queues(vhost)) == ["invoices", "orders", "orders.dead"]
+
+
+def load_worker(source, url):
+    """Return the worker that a page's block defines. The block itself must ask for `declare`."""
+    names = {"jmsish": jmsish}
+    exec(source.replace('"amqp://localhost"', repr(url.replace("jms.declare=true&", ""))), names)
+    return names["worker"]
+
+
+@pytest.fixture
+def dead_letter_policy(server, vhost):
+    """The page's `DLQ` and policy, and a queue `orders` with RabbitMQ's default delivery limit."""
+    pattern, definition = re.findall(r"'(.*?)'", code_blocks(RABBITMQ_PAGE, "bash")[0])
+    policy = {"pattern": pattern, "definition": json.loads(definition), "apply-to": "queues"}
+    server.manage("PUT", f"policies/{vhost}/dead-letters", policy)
+    server.declare_queue("DLQ", vhost=vhost, queue_type="quorum", delivery_limit=-1)
+    server.declare_queue("orders", vhost=vhost, queue_type="quorum")
+
+
+def test_subscription_to_an_own_exchange(server, vhost, url, capsys):
+    server.manage("PUT", f"exchanges/{vhost}/billing", {"type": "topic"})
+    worker = load_worker(find_blocks(RABBITMQ_PAGE, "def archive("), url)
+    with worker:
+        pass  # The subscription keeps what is published after this stop.
+    with jmsish.JMSTemplate(url) as jms:
+        with pytest.raises(jmsish.SendRejectedError):  # only the page's key is bound
+            jms.send("/exchanges/billing/refund.paid", "6")
+        jms.send("/exchanges/billing/invoice.paid", "7")
+    run_until(worker, processed=1)
+    assert capsys.readouterr().out == "invoice.paid 7\n"
+
+
+@pytest.mark.usefixtures("dead_letter_policy")
+def test_rejected_message_goes_to_the_dead_letter_exchange(url):
+    with jmsish.connect(url) as connection:
+        sender = connection.create_session().create_producer()
+        names = {"connection": connection, "sender": sender, "AcknowledgeMode": jmsish.AcknowledgeMode}
+        exec(find_blocks("docs/how-to/receiving.md", "JMS_AMQP_ACK_TYPE"), names)
+        assert take_bodies(url, "DLQ") == ["sofa"]
+        assert connection.create_session().create_consumer("orders").receive_no_wait() is None
+
+
+@pytest.mark.usefixtures("dead_letter_policy")
+@pytest.mark.parametrize("has_limit", [True, False])
+def test_listener_on_dlq_needs_its_high_limit(url, has_limit, capsys):
+    with jmsish.connect(url) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        session.create_producer("orders").send("sofa")
+        consumer = session.create_consumer("orders")
+        for _ in range(21):
+            assert consumer.receive(timeout=TIMEOUT).body == "sofa"
+            session.recover()
+    source = find_blocks(RABBITMQ_PAGE, "def report(")
+    if has_limit:
+        run_until(load_worker(source, url), processed=1)
+    else:
+        run_until(load_worker(source.replace(", max_deliveries=100", ""), url), dead_lettered=1)
+    assert capsys.readouterr().out == ("RabbitMQ gave up on sofa\n" if has_limit else "")
 
 
 @pytest.mark.slow

@@ -22,7 +22,7 @@ from tests.support.docs.pages import ROOT, code_blocks
 from tests.support.platforms import WINDOWS, PythonProcess
 
 PAGE = "docs/how-to/recipes.md"
-SETUP, LOGGING, TENANT, SENTRY, PERIODIC, OTHER_TYPES, LIFESPAN, RETIRE = code_blocks(PAGE, "python")
+SETUP, LOGGING, TENANT, SENTRY, PERIODIC, OTHER_TYPES, LIFESPAN, RETIRE, PAUSE = code_blocks(PAGE, "python")
 
 PLACE_ORDER = """
 from sqlalchemy import create_engine
@@ -102,6 +102,12 @@ with jmsish.JMSTemplate() as jms:
     for tenant, failures, kind in [("a", 3, "charge"), ("b", 2, "charge"), ("c", 3, "charge"), ("d", 0, "refund")]:
         with as_tenant(tenant):
             jms.send("payments", str(failures), type=kind, message_id=f"ID:{tenant}")
+"""
+CONTROL = """
+@worker.listener("control")
+def control(command: str):
+    getattr(exports, command)()
+    logging.info("%s has returned", command)
 """
 
 
@@ -270,3 +276,20 @@ def test_observer_retires_a_process_without_an_error_or_a_repeat(shop, broker, a
     assert (bodies, deliveries) == (tuple("abcd"), (1,) * 4)
     assert pids[0] == pids[2] != pids[3]
     assert "exited with status 0; replacing it\n" in shop.log
+
+
+@pytest.mark.slow
+def test_listener_with_its_own_worker_pauses_and_resumes_alone(shop, broker):
+    exports = broker.declare_queue("exports")
+    shop.write(CONTROL, PAUSE)
+    with shop.run("shop"), jmsish.JMSTemplate(broker.url) as jms:
+        jms.send("exports", json={"id": 1})
+        shop.wait_for_log("exporting 1")
+        jms.send("control", "stop")
+        shop.wait_for_log("stop has returned")
+        jms.send("exports", json={"id": 2})
+        assert (exports.depth, exports.consumer_count) == (1, 0)
+        jms.send("control", "start")
+        exports.wait_for_depth(0, timeout=TIMEOUT)
+    assert re.findall(r"exporting (\d)", shop.log) == ["1", "2"]
+    assert "Traceback" not in shop.log
