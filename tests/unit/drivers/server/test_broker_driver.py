@@ -19,7 +19,7 @@ from jmsish.drivers.server import alarm
 from jmsish.drivers.server import driver as driver_module
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.transports.pipe import PipeEnd
-from jmsish.errors import ConnectionLostError
+from jmsish.errors import ConnectionLostError, IllegalStateError
 from jmsish.testing import VirtualClock
 from tests.support.drivers.calls import Threads, in_thread
 from tests.support.drivers.server import TIMEOUT, LineReader
@@ -428,6 +428,34 @@ def test_interrupt_at_any_point_releases_locks(
         if not interrupted:
             break
     assert number > 10
+
+
+def test_call_from_inside_the_broker_is_refused() -> None:
+    driver, _ = create_driver()
+    with pytest.raises(IllegalStateError, match="would deadlock"):
+        driver.call(lambda: driver.call(list))
+    assert driver.call(driver.is_reentered)
+    assert not driver.call(lambda: in_thread(driver.is_reentered).result(TIMEOUT))
+    assert not driver.is_reentered()
+    driver.stop()
+
+
+def test_interrupted_call_leaves_its_thread_outside_the_broker() -> None:
+    driver, _ = create_driver()
+    driver._alarm.delegate(lambda: None)  # a round in the timer thread would overwrite the owner
+    for number in count(1):
+        gc.disable()  # an interrupt inside an unrelated finalizer would be swallowed
+        sys.setprofile(interrupting(number))
+        try:
+            driver.call(list)
+            break
+        except KeyboardInterrupt:
+            assert not driver.is_reentered(), number
+        finally:
+            sys.setprofile(None)
+            gc.enable()
+    assert number > 10
+    driver.stop()
 
 
 def test_reader_callback_error_is_logged(caplog: pytest.LogCaptureFixture) -> None:
