@@ -16,7 +16,10 @@ from jmsish.client.redelivery import is_taken_back
 from jmsish.codec import DecodeError
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError
-from jmsish.message import decode_message
+from jmsish.message import Message, decode_message
+
+RETURNS = "x-opt-jmsish-returns"
+"""The annotation in which a worker counts its releases of a message, where the broker's header leaves them out."""
 
 
 class HeldDeliveries:
@@ -128,6 +131,11 @@ class HeldDeliveries:
             self._on_loss()
         self._consumer.count_presettled([each for each in deliveries if not self.holds(each)])
         self.mark_unread(deliveries)
+
+
+def has_returns(message: Message) -> bool:
+    """Return whether a worker has released the message before, even if its delivery count does not show that."""
+    return message._source is not None and RETURNS in message._source.prefix.annotations
 
 
 def read_group(consumer: ClientConsumer, delivery: Delivery) -> str | None:

@@ -15,10 +15,9 @@ from concurrent.futures import Future
 from typing import NamedTuple, TypeVar
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.held import HeldDeliveries, read_group
+from jmsish.client.held import HeldDeliveries, has_returns, read_group
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.prefetch import ByteBudget
-from jmsish.client.vendors.rabbitmq.returns import has_returns
 from jmsish.codec.states import ACCEPTED, RELEASED
 from jmsish.engine.delivery import Delivery
 

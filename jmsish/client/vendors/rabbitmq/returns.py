@@ -7,19 +7,15 @@ and lets the worker dead-letter it before the queue would delete it. Classic que
 
 from __future__ import annotations
 
+from jmsish.client.held import RETURNS
+from jmsish.client.held import has_returns as has_returns
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import Modified
-from jmsish.message import Message
 from jmsish.types import Int, Symbol
 
 MAX_RETURNS = 19
 """The count at which a worker dead-letters a message. One more delivery is left for a crash during the move."""
-RETURNS = "x-opt-jmsish-returns"
-
-
-def has_returns(message: Message) -> bool:
-    return message._source is not None and RETURNS in message._source.prefix.annotations
 
 
 def count_clean_returns(payload: bytes) -> int:
