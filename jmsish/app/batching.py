@@ -3,12 +3,12 @@
     Situation                                                      Prefetch
     before the first message, and in isolation                     0
     the listener has a prefetch                                    that
-    ungrouped single messages that another unit could take         0, and the next one is requested with the commit
+    ungrouped single messages that another unit could take         0, and the commit asks for the next message
     otherwise                                                      the batch or list size, within the broker's limit
 
 On Artemis, a busy unit with groups may read further ahead: see ``read_ahead``.
 
-``History.max_held`` caps the result. Beyond it, a group's returned messages are fetched together: see ``returns``.
+``History.max_held`` caps the result. Only a group's returned messages are fetched beyond that cap: see ``returns``.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ _MIN_UNGROUPED_REDELIVERIES = 4  # so that one paused message does not stop the 
 _WAITING_PER_UNIT = 4
 _MIN_WAITING = 32
 
-# An automatic batch may take twice as long to fill as the last one took to commit, within these limits. It therefore
+# An automatic batch may take twice as long to fill as the last commit took, within these limits. A batch therefore
 # grows only while committing is a large part of the cost.
 _MIN_FILL_SECONDS = 0.01
 _MAX_FILL_SECONDS = 0.2
 
 
 class BatchSizer:
-    """The batch limits of one unit. Each ``on_`` method returns the prefetch from then on.
+    """The batch size and the prefetch of one unit. Each ``on_`` method returns the prefetch to use from then on.
 
     Args:
         flow: The listener's settings.
-        state: Has the limit that applies after a blocked or refused batch.
+        state: The listener's state, which limits the size after a blocked or refused batch.
         transacted: Whether the session is transacted.
         max_prefetch: The broker's limit on a prefetch that the application has not set, or None.
         shares_commits: Whether the unit hands each message over to a shared commit, instead of committing a batch.
@@ -46,7 +46,7 @@ class BatchSizer:
     ) -> None:
         if flow.batch_size == "shared":
             flow = replace(flow, batch_size=1 if shares_commits else "auto")
-        transacted &= not shares_commits
+        transacted &= not shares_commits  # such a unit has no transaction and no consumer of its own
         self._flow = flow
         self._state = state
         self._max_prefetch = max_prefetch
@@ -56,8 +56,10 @@ class BatchSizer:
         self.size = self._full_size
         self.fill_seconds = _MIN_FILL_SECONDS if self.is_automatic else float("inf")
         self.yields_to_others = transacted and flow.concurrency > 1 and flow.prefetch is None and max_prefetch != 0
-        """Whether a message that this consumer has reserved could keep an idle one from getting it."""
-        self._is_grouped = False  # the broker gives such messages to no other consumer anyway
+        """Whether the unit should avoid reading ahead, because an idle unit could not get those messages."""
+        # Whether the last message had a group. Reading such messages ahead is harmless, because the broker would give
+        # them to no other consumer anyway.
+        self._is_grouped = False
         self._max_held = UNLIMITED
         self._limit = MAX_AUTOMATIC_BATCH
         self._count = 0
@@ -76,7 +78,8 @@ class BatchSizer:
             wanted = size if self._max_prefetch is None else min(size, self._max_prefetch)
         if self._max_held == UNLIMITED:
             return wanted
-        return min(wanted, max(self._max_held // flow.concurrency - 1, 0))  # one is in hand
+        # Each unit gets an equal part of ``max_held``, and the message in hand counts toward that part.
+        return min(wanted, max(self._max_held // flow.concurrency - 1, 0))
 
     @property
     def has_redeliveries(self) -> bool:
@@ -94,8 +97,9 @@ class BatchSizer:
             self.size = self._state.limit_batch(self._full_size, now)
 
     def on_message(self, max_held: int, prefetch: int) -> int:
+        """Count a message of the batch. ``max_held`` is from its history, and ``prefetch`` is the present prefetch."""
         self._count += 1
-        if prefetch and max_held == self._max_held:  # the present one still holds
+        if prefetch and max_held == self._max_held:  # nothing has changed, so skip the computation
             return prefetch
         self._max_held = max_held
         return self.prefetch
@@ -104,6 +108,7 @@ class BatchSizer:
         return self._count >= self.size or now - self._started_at > self.fill_seconds
 
     def on_commit(self, filled_at: float, now: float, has_backlog: bool, is_grouped: bool) -> int:
+        """Adapt to a batch that has been settled. ``filled_at`` is when its last message was handled."""
         self._is_grouped = is_grouped
         if self.is_automatic and not self._has_trouble:
             self.adapt(self._count, filled_at - self._started_at, now - filled_at, has_backlog)
@@ -119,21 +124,23 @@ class BatchSizer:
     def adapt(self, count: int, fill_seconds: float, commit_seconds: float, has_backlog: bool) -> None:
         """Adapt to a batch of ``count`` messages that was committed without trouble."""
         self.fill_seconds = min(max(2 * commit_seconds, _MIN_FILL_SECONDS), _MAX_FILL_SECONDS)
+        # How many messages fit into that time, at the speed of this batch.
         fitting = int(self.fill_seconds * count / max(fill_seconds, 1e-6))
         if has_backlog or (count >= self.size and not self.yields_to_others):
             wanted = 2 * self.size
         else:
-            wanted = count if self.yields_to_others else self.size
+            wanted = count if self.yields_to_others else self.size  # without a backlog, leave messages to idle units
         self.size = max(min(wanted, fitting, self._limit), 1)
 
 
 def count_extra_waiting(flow: Flow) -> int:
-    """Return how many messages of a shared consumer may wait for their group, besides the prefetch."""
+    """Return how many messages may wait in a distributor for their group, besides the prefetch."""
     return max(_WAITING_PER_UNIT * flow.concurrency, _MIN_WAITING) if flow.prefetch is None else 0
 
 
 def limit_held_redeliveries(latest: History, is_grouped: bool) -> int:
-    """Return how many redeliveries a shared consumer may hold."""
-    # The next message probably has the same group. It could not run, and yet the next loss would count against it.
+    """Return how many redeliveries a distributor may hold, given the history of the latest."""
+    # After a grouped message, the next probably has the same group. It could not run yet, but the next loss would count
+    # against it.
     minimum = 1 if is_grouped else _MIN_UNGROUPED_REDELIVERIES
     return minimum if latest.is_suspect else max(latest.max_held, minimum)

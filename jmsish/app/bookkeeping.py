@@ -1,7 +1,7 @@
 """The properties that a worker records on dead letters and delayed copies.
 
-They describe one message at one source. A new message that inherited them would be taken for that message: the inbox
-would skip it as a repeat, and it would start with the other's attempts and expiry.
+They describe one message at one source. A new message that inherited them would be taken for the original: the inbox
+would skip it as a repeat, and it would start with the original's attempts and expiry.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def is_retry(message: Message, retry_queue: Destination | None) -> bool:
 
 
 def read_original_id(message: Message, source: Destination | None) -> str | None:
-    """Return the ID with which a message first arrived at this source. A replayed dead letter has a new one."""
+    """Return the ID with which a message first arrived at this source. A replayed dead letter has a new ID."""
     original = to_string(message._properties.get(ORIGINAL_MESSAGE_ID)) if is_replayed(message, source) else None
     return original or message.jms_message_id
 

@@ -149,8 +149,8 @@ class MessageList:
     """The messages of one call of a listener with ``list_size``.
 
     Attributes:
-        messages: Those that the handler gets, as they arrived. The inbox leaves out the repeats by assigning a shorter
-            list, and the worker counts the missing ones as skipped.
+        messages: The messages that the handler gets, as they arrived. The inbox leaves out the repeats by assigning a
+            shorter list, and the worker counts the missing messages as skipped.
     """
 
     def __init__(self, messages: list[Message]) -> None:
@@ -173,7 +173,7 @@ class MessageList:
 
 
 _NO_LISTENER = ListenerFacts()
-# These are not pickled.
+# The slots of a ListenerContext that are not pickled.
 _RUNTIME_SLOTS = (
     "_list", "_listener", "_offset", "_outcome", "_savepoint", "_variables", "_waiting_since", "_waits_for_pool",
 )  # fmt: skip
@@ -210,7 +210,7 @@ class ListenerContext:
         self._list: MessageList | None = None  # set for a listener with list_size
         self._listener = _NO_LISTENER
         self._variables: Context | None = None  # as the innermost code left them
-        # The inbox sets these four.
+        # The inbox sets the next four attributes.
         self._outcome: Outcome | None = None
         self._savepoint: Callable[[Callable[[], Any]], Any] | None = None  # makes a call, and undoes it if it raises
         self._waiting_since: float | None = None  # while the database is awaited, the time limit does not run
@@ -276,7 +276,8 @@ class ListenerContext:
             raise IllegalStateError("cannot send after the handler has returned: use a JMSTemplate for background work")
         if self._list is not None and self._savepoint is None:  # no single acknowledgement could stand for the send
             raise IllegalStateError("a listener with list_size can send only under the inbox: add outbox.inbox")
-        # This is the worker's option. A test's empty context accepts whatever some worker would.
+        # A received message carries the worker's ``validate_property_names``. A test's empty context has no worker, so
+        # it accepts every name that some worker would.
         validate_names = self.destination is not None and self._message.validate_property_names
         if options or isinstance(body, Message):
             body, options = self._remove_bookkeeping(body, options)

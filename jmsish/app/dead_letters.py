@@ -40,7 +40,7 @@ def default_dead_letter_queue(source: Destination, subscription: str | None, ven
     path = source.name.rpartition("::")[2]
     names = [subscription or re.split("(?i)/subscriptions/", path)[-1]]
     if not subscription and vendor is not None and not vendor.has_subscription_paths:
-        # Here, billing/subscriptions/renewed is an ordinary name. Azure's own spelling is shortened on every broker.
+        # On this broker, billing/subscriptions/renewed is an ordinary name, so shorten only Azure's own spelling.
         names.insert(0, path.rpartition("/Subscriptions/")[2])
     for name in names:
         if not set(name) & set("*#>,?"):
@@ -61,7 +61,7 @@ def create_dead_letter(message: Message, listener: Listener, decision: Decision,
     letter = _copy_data(message)
     source = listener.settings.source
     target = listener.settings.dead_letter
-    for name in bookkeeping.DEAD_LETTER_RECORD:  # they may describe a failure elsewhere
+    for name in bookkeeping.DEAD_LETTER_RECORD:  # inherited values would describe a failure at another source
         letter.properties.pop(name, None)
     if decision.detail is Detail.NOTHING:
         return OutgoingMessage(target, EncodedMessage(encode_smallest_copy(letter)), {})
@@ -92,8 +92,8 @@ def create_retry(
 ) -> OutgoingMessage:
     """Return a copy that is due ``delay`` seconds after ``now``, which is in milliseconds since the epoch.
 
-    It keeps every header that a selector can test, because it must match the listener's selector again. With a
-    ``delay_queue``, it goes there instead of having a delivery delay.
+    The copy keeps every header that a selector can test, because it must match the listener's selector again. With a
+    ``delay_queue``, the copy goes to that queue instead of having a delivery delay.
     """
     retry = _copy_data(message)
     for name, value in Retry(attempts, now + int(delay * 1000) + 1, message.jms_expiration)._asdict().items():
@@ -129,7 +129,7 @@ def create_error_reply(request: Message, error: Exception) -> OutgoingMessage | 
 
 
 def _name_topic(message: Message) -> str | None:
-    """Return the topic to which a message was published. A listener's own may be a pattern."""
+    """Return the topic to which a message was published. The listener's topic may be only a pattern."""
     destination = message.jms_destination
     return str(destination) if destination is not None and destination.is_topic else None
 

@@ -10,7 +10,7 @@ from jmsish.app.settings import ConnectionSettings
 from jmsish.options import ConnectionTarget, parse_url
 
 _VARIABLE = "JMSISH_URL"
-# Only parsed, to validate the keywords. Every one of them is allowed with failover and TLS.
+# This URL is only parsed, to validate the keywords. It has failover and TLS, so that every keyword is allowed.
 _PLACEHOLDER = "failover:(amqps://unset.invalid)"
 
 

@@ -125,7 +125,7 @@ def _decoder_for(target: object) -> Callable[[Message], object]:
         return partial(_as_message, classes)
     if classes and all(each in (str, bytes) for each in classes):
         return partial(_as_text_or_bytes, members)
-    if target in (dict, list, dict[str, Any]):  # these need no pydantic
+    if target in (dict, list, dict[str, Any]):  # these types need no pydantic
         return partial(_as_json, list if target is list else dict)
     # Report a missing pydantic or an unsupported type now, instead of dead-lettering every message.
     try:

@@ -134,7 +134,7 @@ def summarize(listener: Listener, units: Sequence[UnitState]) -> ListenerHealth:
     jobs = [job for unit in units for job in unit.jobs if job.listener is listener]
     errors: Counter[str] = Counter()
     for each in counters:
-        errors.update(dict(each.errors))  # copied first, because the unit may add to it
+        errors.update(dict(each.errors))  # copy first, because the unit may be adding a name
     return ListenerHealth(
         name=listener.name,
         destination=listener.settings.source.destination,

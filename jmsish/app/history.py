@@ -29,7 +29,7 @@ from jmsish.app.policy import Progress, RetryPolicy
 from jmsish.client.vendors.rabbitmq.returns import MAX_RETURNS
 
 UNLIMITED = sys.maxsize
-_SUSPECT_CRASHES = 2  # one is normal after a process was killed for any reason
+_SUSPECT_CRASHES = 2  # a single crash is normal after a process was killed for any reason
 _LENIENT_MAX_CRASHES = 30
 _MAX_HELD = 64
 _FAILURES_FOR_ORDER = 3
@@ -42,14 +42,15 @@ class Evidence(NamedTuple):
     failures: int = 0
     """The deliveries that the broker counts as failed."""
     returns: int = 0
-    """How often it has gone back, for any reason, to a quorum queue. 0 for other queues."""
+    """How often the message has gone back to a quorum queue, for any reason. 0 for other queues."""
     own_losses: int = 0
-    """The consumers that this listener has lost while it could have had the message."""
+    """How many consumers this listener has lost while it could have had the message."""
     counts_stops: bool = False
     """Whether ``failures`` may include clean stops."""
     is_younger_than_listener: bool = False
+    """Whether the message was sent after this listener first subscribed."""
     is_private: bool = False
-    """Whether no other process can have had it, as for a plain topic subscriber."""
+    """Whether no other process can have had the message, as for a plain topic subscriber."""
     is_grouped: bool = False
     favours_order: bool = False
     """Whether holding fewer messages would reorder them, on a broker that has no delivery limit."""
@@ -59,14 +60,17 @@ class History(NamedTuple):
     """The judgement of one delivery. The defaults are those of a first delivery."""
 
     crashes: int = 0
+    """The failed deliveries that the listener cannot explain by its own lost consumers."""
     attempts: int = 0
+    """The attempts that count as used."""
     returns: int = 0
     is_suspect: bool = False
     is_near_deletion: bool = False
+    """Whether a quorum queue would soon delete the message, because of its delivery limit."""
     max_held: int = UNLIMITED
-    """How many such messages the listener may ask for at once, since the next loss counts against them all."""
+    """How many such messages the listener may hold at once. The next loss counts against all that it holds."""
     dead_letter_reason: str | None = None
-    """Why the handler must not see the message again."""
+    """Why the message must be dead-lettered without another call of the handler, or None."""
 
 
 FIRST_DELIVERY = History()
@@ -80,16 +84,19 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
         known = Progress()
         crashes = max(failures - evidence.own_losses, 0)
         attempts = 0 if evidence.counts_stops else crashes
-        if returns and evidence.is_grouped:  # it may have been held beside a suspect, to keep its place
+        # To keep its place in its group, the message may have been held through the crashes of a suspect.
+        if returns and evidence.is_grouped:
             attempts = min(attempts, _SUSPECT_CRASHES)
     else:
         crashes = known.crashes + known.stalls
-        attempts = max(known.attempts, known.stalls)  # a call that stalled and raised has used its attempt already
+        attempts = max(known.attempts, known.stalls)  # no sum: a call that stalled and then raised is in both
 
-    # A message that does kill processes soon meets a replacement, which is younger than it and trusts the count.
+    # Allow more crashes where the count may be harmless. A message that really kills processes soon reaches a
+    # replacement process, which started after the message was sent and so applies the normal limit.
     may_mislead = evidence.counts_stops or evidence.is_younger_than_listener
     max_crashes = _LENIENT_MAX_CRASHES if may_mislead and not policy.has_chosen_limit else policy.max_deliveries
-    # A server's policy can hide a queue's limit, so a max_deliveries that the application has chosen stands for it.
+    # No client can see a limit that a server's policy sets, so a ``max_deliveries`` that the application has chosen
+    # stands for the queue's limit.
     knows_queue_limit = returns > 0 and policy.has_chosen_limit
     max_returns = max(MAX_RETURNS, policy.max_deliveries - 1)
     is_near_deletion = returns >= max_returns or (knows_queue_limit and failures >= policy.max_deliveries)
@@ -104,29 +111,34 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     elif is_near_deletion:
         reason = f"returned to the queue {returns} times; the broker would soon delete it"
 
-    # A later stall may have cost it a delivery between two calls. That is no guilt, but isolation then protects it too.
+    # A message that has stalled may also have lost deliveries to later stalls, without a call of its own. Those do not
+    # bring it nearer to a dead letter, but they count toward isolation, which protects it from further losses.
     suspicion = max(crashes, failures - evidence.own_losses) if known.stalls else crashes
-    may_crash = suspicion >= max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
-    # At the broker's limit it cannot be given back, so it does not wait for other suspects.
+    # With a low ``max_deliveries``, isolation begins earlier, so that the message's last delivery is isolated.
+    suspect_threshold = max(min(_SUSPECT_CRASHES, policy.max_deliveries - 1), 1)
+    may_crash = suspicion >= suspect_threshold
+    # A suspect may be given back to wait for its turn. A message at the broker's limit cannot afford that return.
     is_suspect = may_crash and returns < max_returns and not evidence.is_private
 
-    # This starts at once, because a queue's limit may be low, and Artemis can count one loss several times.
+    # Hold fewer messages from the first redelivery on, because a queue's limit may be low, and Artemis can count one
+    # loss several times.
     count = max(failures, returns)
     is_unlimited = count == 0 or (evidence.favours_order and count < _FAILURES_FOR_ORDER)
     max_held = UNLIMITED if is_unlimited else max(_MAX_HELD >> (count - 1), 1)
     if evidence.is_grouped and returns >= count_returns_together(policy):
-        max_held = 1  # a clean stop then returns nothing, so it neither reorders the group nor counts against it
+        # Take the group's messages singly. A clean stop then returns nothing, so it neither reorders nor counts.
+        max_held = 1
     return History(crashes, attempts, returns, is_suspect, is_near_deletion, max_held, reason)
 
 
 def count_spare_returns(failures: int, returns: int, policy: RetryPolicy) -> int:
-    """Return how often a message may still go back to a quorum queue for the sake of order. This can be negative."""
-    # A server's policy can set any delivery limit, and no client can see it. A chosen max_deliveries is just below that
-    # limit, half of which is left for handling the message.
+    """Return how often a message may still go back to a quorum queue for the sake of order; negative if overdrawn."""
+    # A server's policy can set any delivery limit, and no client can see it. A chosen ``max_deliveries`` is just below
+    # that limit. Spend half of it on order, and leave the other half for handling the message.
     chosen = (policy.max_deliveries + 1) // 2 if policy.has_chosen_limit else 0
     return min(_FAILURES_FOR_ORDER - failures, max(chosen, _MIN_RETURNS_FOR_ORDER) - returns)
 
 
 def count_returns_together(policy: RetryPolicy) -> int:
-    """Return after how many returns a group's messages are taken singly. Further spare ones serve only for a pause."""
+    """Return how often a group's messages may go back together. After that, the listener takes them singly."""
     return count_spare_returns(0, 0, policy)

@@ -40,7 +40,8 @@ from jmsish.message import Message
 _log = logging.getLogger("jmsish.app")
 
 _ASSUMED_AGE_MILLISECONDS = 3_600_000  # of a message without a timestamp
-# A broker delivers to a lost consumer until it notices the loss too. Without heartbeats, that can take many minutes.
+# A broker delivers to a lost consumer until it notices the loss too. Without heartbeats, that can take many minutes. So
+# even a loss from before a message was sent may have cost that message a delivery.
 _HALF_OPEN_MILLISECONDS = 1_200_000
 
 
@@ -64,7 +65,15 @@ class JobMonitor(Protocol):
 class Job:
     """A received message, its listener, and what must be sent before it can be committed.
 
-    The unit reports what happened by calling these methods, and the policy decides what follows.
+    The unit reports what happened by calling these methods, and the policy decides what follows. A job lasts for one
+    delivery. Its ``progress`` can outlast it, in the listener's state, for the next delivery of the same message.
+
+        State of the fields       What the unit does next
+        ``failure`` is set        calls ``decide``, which may set ``backoff`` or ``removal``
+        ``backoff`` is set        waits
+        ``removal`` is set        sends the ``replacement``, and commits
+        ``sends`` is set          makes those sends, and commits
+        none of these             calls the handler
     """
 
     context: ListenerContext | None = None
@@ -72,7 +81,7 @@ class Job:
     variables: Context | None = None
     """The context variables of the latest attempt."""
     failure: Failure | None = None
-    """What went wrong last, until the policy has decided what to do about it."""
+    """None = None | The latest failure, until the policy has decided what follows."""
     sends: list[OutgoingMessage] | None = None
     """The handler's sends that are not confirmed yet, or None if the handler has to run."""
     removal: Decision | None = None
@@ -82,16 +91,18 @@ class Job:
     backoff: float | None = None
     """The seconds to wait before the next try, if any."""
     followers: Sequence[Job] = ()
-    """The other messages of the list that begins with this one, during the handler's call."""
+    """During the handler's call, the other jobs of the list that begins with this job."""
     is_committed = False
     has_stalled = False
+    """Whether the process has missed its heartbeats during a call on this delivery."""
     backup: OutgoingMessage | None = None
-    """A second dead letter in ``replacement``, for a queue, if a topic could drop the first one unnoticed."""
+    """A second dead letter in ``replacement``. It goes to a queue, in case a topic drops the first unnoticed."""
     _reply: OutgoingMessage | None = None
     reported_pause: str | None = None
+    """The text with which the present pause was logged, so that it is logged only once."""
     _monitor: JobMonitor | None = None
     _key: Hashable = None
-    """Set if the listener remembers this message."""
+    """The key under which the listener remembers this message's progress, or None if it does not."""
 
     def __init__(
         self,
@@ -121,7 +132,10 @@ class Job:
             state.monitor.on_delivery(self)
 
     def _recall(self) -> None:
-        """Take over the progress of another delivery. After a reconnect, its call can overlap this delivery."""
+        """Take over the progress that another delivery of this message has recorded since this job was created.
+
+        After a reconnect, the call on the old delivery may still have been running when this delivery arrived.
+        """
         if self._key is None and (self.message.jms_message_id is not None or self.history is not FIRST_DELIVERY):
             key = _identify(self.message, self.delivery)
             if (known := self._state.recall(key, False, self._loss_count)) is not None:
@@ -137,7 +151,7 @@ class Job:
         return self.progress
 
     def check_earlier_decision(self) -> bool:
-        """Return whether an earlier delivery was to be dead-lettered, and if so, prepare the dead letter."""
+        """Return whether an earlier delivery has decided on a dead letter, and if so, prepare that dead letter."""
         if self._state.has_progress:
             self._recall()
         if (decision := self.progress.dead_letter) is not None:
@@ -160,28 +174,33 @@ class Job:
         return self._redelivery.has_locks and self._redelivery.has_lost_lock(self.delivery)
 
     def admit(self, retry_queue: Destination | None, now: float) -> None:
-        """Restore what a copy says about its original, and set ``backoff`` if it has arrived early.
+        """Prepare a job that may be a redelivery, a delayed copy or a replayed dead letter for its first attempt.
 
-        If no handler may see it, this prepares its dead letter.
+        Restore what a copy records about its original. Set ``backoff`` if the message has arrived before it is due, and
+        ``failure`` if its previous commit was refused. If no handler may see the message, prepare its dead letter.
         """
         message = self.message
         progress = self.progress
         settings = self.listener.settings
         retry = None if retry_queue is None else read_retry(message, retry_queue)
         if retry is not None:
-            # A remembered number already includes the copy's.
+            # If the listener remembers the message, its number of attempts already includes those that the copy
+            # records.
             progress.attempts = (
                 max(progress.attempts, retry.attempts) if self._key else progress.attempts + retry.attempts
             )
-            # ActiveMQ Classic ignores a copy's delay by default, and otherwise extends its expiry.
+            # Restore the original's expiry. ActiveMQ Classic extends a copy's expiry by its delay, if it honours the
+            # delay.
             message.jms_expiration = retry.expiration
         if topic := read_original_topic(message, settings.source.destination, retry_queue):
             message.jms_destination = topic
-        elif retry is not None and declarer_of(self._connection) is not None:  # it was addressed to a delay queue
+        elif retry is not None and declarer_of(self._connection) is not None:  # the copy came by a delay queue
             message.jms_destination = retry_queue
 
-        if self._redelivery.has_locks:  # it can come back at any time, and this process has then not crashed
-            self._loss_count = -1  # no loss need lie between the two deliveries
+        # A locked message comes back whenever its lock expires. Remember it now, so that its redelivery is not taken
+        # for a crash.
+        if self._redelivery.has_locks:
+            self._loss_count = -1  # differs from every real count, so ``recall`` works without a lost consumer
             self.remember()
         if progress.retry_at is not None:
             self.backoff, progress.retry_at = max(progress.retry_at - now, 0), None
@@ -189,18 +208,24 @@ class Job:
             self._take_over_refusal()
         if self.check_earlier_decision():
             return
-        if not message.delivery_count:  # see MessageConsumer.include_unreadable
+        # A delivery count of 0 marks a message that could not be decoded: see ``MessageConsumer.include_unreadable``.
+        if not message.delivery_count:
             self._refuse(MessageFormatError("malformed message; the body is its raw AMQP"))
         elif self.history.dead_letter_reason is not None:
             self._refuse(JMSError(self.history.dead_letter_reason))
         elif settings.type not in (None, message.jms_type):
             self._refuse(MessageFormatError(f"no listener handles the type {message.jms_type!r}"))
         elif retry is not None and not self.check_expiry():
+            # A copy can arrive early, since ActiveMQ Classic ignores delays by default. Cap the wait, in case a clock
+            # is wrong.
             due_in = max(retry.due - self._connection.wall_milliseconds(), 0) / 1000
-            self.backoff = min(due_in, settings.policy.longest_requeue_delay) or None  # a clock may be wrong
+            self.backoff = min(due_in, settings.policy.longest_requeue_delay) or None
 
     def _take_over_refusal(self) -> None:
-        """Make the last refusal this delivery's failure, unless the broker would soon give up on the message."""
+        """Make the previous delivery's refused commit this job's failure.
+
+        Each refusal costs a delivery. If the broker would soon give up on the message, decide on a dead letter instead.
+        """
         progress = self.progress
         error, progress.refusal = progress.refusal, None
         assert error is not None
@@ -218,6 +243,7 @@ class Job:
         return has_expired
 
     def _refuse(self, reason: JMSError) -> None:
+        """Dead-letter the message without calling its handler again."""
         self._remove(Decision(Action.DEAD_LETTER, reason, is_final=True))
 
     # Attempts
@@ -246,12 +272,13 @@ class Job:
         return context, variables
 
     def end_attempt(self, context: ListenerContext) -> None:
+        """Close the attempt's context, and keep the context variables as the innermost code left them."""
         context._closed = True
         if context._variables is not None:
             self.variables, context._variables = context._variables, None
 
     def record_stall(self) -> None:
-        """Record missed heartbeats. If the message comes back, they count as a crash, even if its queue counts none."""
+        """Record missed heartbeats. If the message comes back, they count as a crash, whatever the broker counts."""
         self.has_stalled = True
         self._state.record_stall(self._connection.wall_milliseconds())
         self.remember().stalls += 1
@@ -260,9 +287,12 @@ class Job:
         """Take over the sends and the reply of a handler that has succeeded."""
         if context._list is not None:
             return self._record_list_result(context, context._list)
+        # The broker has taken the message back during the call, after its consumer timeout or the end of its lock.
+        # Record the loss now, so that the redelivery is not taken for a crash. The close would record it too late,
+        # because it waits for the other units.
         if (self.delivery.remote_state is not None and is_taken_back(self.delivery)) or self.has_lost_lock:
             self.remember().timeouts += 1
-            self._state.record_loss(self._connection.wall_milliseconds())  # now, since the close waits for other units
+            self._state.record_loss(self._connection.wall_milliseconds())
         reply = None if result is None else create_reply(context, result)
         self.sends = context.sent[:]
         self._reply = None
@@ -274,7 +304,8 @@ class Job:
             self._monitor.on_result(self)
 
     def _record_list_result(self, context: ListenerContext, messages: MessageList) -> None:
-        """Give each message of a list a context of its own, since the counts and the observers are for each."""
+        """Give each job of a list its own context, because the counts and the observers are for single messages."""
+        # The inbox has removed the repeats from ``messages``, so a job that is missing there counts as skipped.
         handled = set() if self.is_repeat else set(map(id, messages.messages))
         for job in (self, *self.followers):
             own = job.context = job.create_context()
@@ -298,10 +329,14 @@ class Job:
         self.failure = classify_send(error, self._connection.vendor.busy_conditions)
 
     def record_refused_commit(self, error: JMSError | None) -> None:
-        """Record that the broker has taken the message back. ``error`` is None if it may concern another message."""
+        """Record that the broker has refused a commit, and has taken the message back.
+
+        ``error`` is None if the commit had several messages, because the refusal may then concern another.
+        """
         progress = self.remember()
         progress.goes_alone = True
-        progress.crashes = 0  # it has got through the handler, and other processes' refusals look like crashes
+        # The message has got through its handler. Its supposed crashes may have been refusals in other processes.
+        progress.crashes = 0
         if error is not None:
             progress.refusal = copy_error(error).with_traceback(None)
             progress.refusals += 1
@@ -310,25 +345,29 @@ class Job:
 
     @property
     def unsent(self) -> list[OutgoingMessage]:
+        """The sends that must precede the commit: the ``replacement`` if there is any, and otherwise the handler's."""
         unsent = self.sends if self.replacement is None else self.replacement
         assert unsent is not None
         return unsent
 
     def finish_send(self, send: OutgoingMessage) -> None:
-        """Record a send that the broker has confirmed outside a transaction, or that nobody is there to want."""
+        """Remove a send from ``unsent``, because it was confirmed outside a transaction or has been dropped."""
         unsent = self.unsent
         del unsent[next(index for index, each in enumerate(unsent) if each is send)]
 
     def record_commit(self, is_confirmed: bool) -> None:
+        """Record that the message is done. ``is_confirmed`` is false for an acknowledgement, which gets no response."""
         self.is_committed = True
         if self._key is not None:
-            if (decision := self.progress.dead_letter) is not None:  # its traceback would keep the handler's data alive
+            # The listener may keep the progress for a while, and the error's traceback would keep the handler's data
+            # alive.
+            if (decision := self.progress.dead_letter) is not None:
                 self.progress.dead_letter = decision._replace(error=DeadLetter(summarize_error(decision.error)))
             self._state.forget(self._key, is_confirmed)
 
     @property
     def reply(self) -> OutgoingMessage | None:
-        """A reply that waits for the commit, so that a requester that has gone cannot fail the transaction."""
+        """The reply to send after the commit, where a requester that has gone cannot fail the transaction."""
         if self.removal is None:
             return self._reply
         is_reported = self.removal.action is Action.DEAD_LETTER and self.listener.settings.reply_errors
@@ -349,10 +388,12 @@ class Job:
             decision = policy.decide(self.progress, failure, now, self.expires_in, is_handled=self.sends is not None)
         if decision.action in (Action.DEAD_LETTER, Action.REQUEUE):
             self._remove(decision)
-        elif self.removal is not None and not self.removal.is_final:  # it is still here, so it gets another chance
+        # The dead letter or the delayed copy was refused. The message is still here, so its handler gets another
+        # chance.
+        elif self.removal is not None and not self.removal.is_final:
             self.removal = self.replacement = None
         self.progress.dead_letter = None if decision.action is Action.REQUEUE else self.removal
-        # After retry_after, the message waits for its permit instead, like all others.
+        # With ``retry_after``, the job needs no backoff: it waits for a permit, like all other jobs of the listener.
         waits = decision.action in (Action.RETRY, Action.PAUSE)
         self.backoff = decision.delay if waits and failure.retry_after is None else None
         if waits and self._monitor is not None:
@@ -361,7 +402,7 @@ class Job:
 
     def gives_up_on_send(self, now: float) -> bool:
         """Return whether to stop waiting for a send that the broker has not confirmed in time."""
-        self.remember()  # the pause outlasts a reconnect
+        self.remember()  # so that the start of the pause is kept across a reconnect
         if self.removal is not None:
             return self.removal.action is Action.REQUEUE  # a dead letter has nowhere else to go
         return self.listener.policy.has_paused_too_long(self.progress, now)
@@ -374,7 +415,8 @@ class Job:
             assert queue is not None
             delay = decision.delay
             delay_queue = None
-            if (declarer := declarer_of(connection)) is not None:  # each delay takes a queue, so it has no random part
+            # On RabbitMQ, each distinct delay needs a queue of its own, so leave out the delay's random part.
+            if (declarer := declarer_of(connection)) is not None:
                 delay = self.listener.policy.delay(self.progress.attempts)
                 delay_queue = declarer.route_retry(queue, delay)
             now = connection.wall_milliseconds()
@@ -388,7 +430,11 @@ class Job:
             self._monitor.on_removal(self, decision)
 
     def _create_dead_letters(self, decision: Decision) -> list[OutgoingMessage]:
-        """Return the sends that store a dead letter. A topic stores it only if it has a subscription."""
+        """Return the sends that store a dead letter.
+
+        A topic stores the letter only if it has a subscription. Where the broker reports that it has none, the send
+        fails and the message stays. Elsewhere, a backup goes to a queue.
+        """
         create = partial(create_dead_letter, self.message, self.listener, decision, self.progress.attempts)
         letter = create()
         source = self.listener.settings.source
@@ -411,7 +457,7 @@ class Job:
             self.variables = copy_context()
 
     def copy_variables(self) -> Context:
-        """Return the latest attempt's context variables, as a copy from which nothing leaks."""
+        """Return a copy of the latest attempt's context variables, so that the caller's changes affect nothing else."""
         return copy_context() if self.variables is None else self.variables.copy()
 
     def log(self, level: int, text: str, *arguments: object, error: BaseException | None = None) -> None:
@@ -427,10 +473,11 @@ class Job:
 def examine(
     message: Message, delivery: Delivery, listener: Listener, connection: ClientConnection, state: ListenerState
 ) -> tuple[History, Progress | None]:
-    """Gather the evidence about a delivery. Return its judgement, and its progress if the listener remembers that."""
+    """Gather the evidence about a delivery. Return its ``History``, and its progress if the listener remembers any."""
     is_redelivered = message.delivery_count != 1 or has_returns(message)
     known = None
-    # Artemis misses some deliveries, so look even without a count. Only an ID then shows that it is the same message.
+    # Artemis does not count every lost delivery. So after a loss, look up even a message that seems new, if it has an
+    # ID. Without an ID, it could be another message with the same content.
     if is_redelivered or (state.loss_count and state.has_progress and message.jms_message_id is not None):
         known = state.recall(_identify(message, delivery), is_redelivered, state.loss_count)
     if not is_redelivered and known is None:
@@ -443,7 +490,8 @@ def examine(
     is_subscription = delivery.link.context.subscription is not None  # as opposed to its retry queue
     counts_stops = source.durable and is_subscription and vendor.counts_subscription_stops
     if connection.profile.counts_releases:
-        # RabbitMQ flags a message after any return, but only a quorum queue counts, and only the failed ones.
+        # RabbitMQ marks a message as redelivered after any return. Only a quorum queue keeps a count, and counts only
+        # failed deliveries. Without such a count, the mark may come from a clean stop.
         counted, returns = count_returns(delivery)
         failures = counted if returns else failures
         counts_stops = not counted
@@ -467,6 +515,7 @@ def examine(
 
 
 def _identify(message: Message, delivery: Delivery) -> Hashable:
+    """Return the key under which the listener remembers a message."""
     if message.jms_message_id is not None:
         return message.jms_message_id, message.jms_timestamp  # a sender may reuse the ID for a corrected message
     return hash_bare_message(delivery)

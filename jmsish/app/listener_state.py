@@ -18,7 +18,7 @@ from jmsish.destination import Destination
 
 MAX_REMEMBERED = 10_000
 _BATCH_LIMIT_SECONDS = 300.0
-_STALL_MILLISECONDS = 2000  # a loss that is noticed this close to the end of a stall is its result
+_STALL_MILLISECONDS = 2000  # a loss that is noticed this close to the end of a stall was caused by the stall
 
 
 class ListenerState:
@@ -31,7 +31,7 @@ class ListenerState:
         self.has_targets = False
         """Whether the dead-letter and retry queues have been checked and declared."""
         self.sole_returns: dict[Destination, int] = {}
-        """The hash of the message that went back with a source's last consumer, if no other did."""
+        """For each source, the hash of the message that went back with the last consumer, if it went back alone."""
         self.subscribed_at: int | None = None
         """When the first subscription began, in milliseconds since the epoch."""
         self.loss_count = 0
@@ -40,9 +40,13 @@ class ListenerState:
         """The ``JobMonitor`` of a test harness, if there is one."""
         self._lock = threading.Lock()
         self._progress: OrderedDict[Hashable, tuple[int, Progress]] = OrderedDict()
+        """The progress of each remembered message, with the ``loss_count`` at the message's arrival."""
         self._acknowledged: OrderedDict[Hashable, tuple[int, Progress]] = OrderedDict()
+        """The same for finished messages whose acknowledgement may have been lost."""
         self._loss_times: deque[int] = deque(maxlen=MAX_REMEMBERED)
+        """When consumers were lost, except through a stall."""
         self._batch_limit: tuple[int, float] | None = None
+        """The largest batch after a blocked or refused batch, and until when that limit applies."""
 
     # Lost consumers
 
@@ -54,7 +58,11 @@ class ListenerState:
             self.loss_count += 1
 
     def record_stall(self, now: int) -> None:
-        """Record the end of a stall. The losses that it has caused excuse nothing, whichever is noticed first."""
+        """Record the end of a stall.
+
+        A consumer that the stall has cost does not excuse a failed delivery. Such a loss may be noticed before or after
+        the stall, so this method removes the earlier losses, and ``record_loss`` leaves out the later.
+        """
         with self._lock:
             self.stalled_at = now
             while self._loss_times and self._loss_times[-1] >= now - _STALL_MILLISECONDS:
@@ -63,7 +71,7 @@ class ListenerState:
     def count_losses(self, since: int) -> int:
         """Return how many failed deliveries of one message this listener can have caused since a time.
 
-        That is one for each lost consumer, even if the message never arrived: it may have been on its way.
+        Each lost consumer counts, even if the message never arrived there, because it may have been on its way.
         """
         with self._lock:
             return len(self._loss_times) - bisect_left(self._loss_times, since)
@@ -75,9 +83,10 @@ class ListenerState:
         return bool(self._progress)
 
     def remember(self, key: Hashable, progress: Progress, loss_count: int) -> None:
-        """Keep a failed message's progress. Another unit may get the message before its holder notices a loss.
+        """Keep a failed message's progress for its next delivery.
 
-        ``loss_count`` is the one at the message's arrival, since its consumer may have been lost a moment ago.
+        Call this before any loss is known: another unit may get the redelivery before this unit notices the loss.
+        ``loss_count`` is the count at the message's arrival, because its consumer may have been lost a moment ago.
         """
         with self._lock:
             _keep(self._progress, key, (loss_count, progress))
@@ -86,11 +95,11 @@ class ListenerState:
         """Return the progress of another delivery of a message. ``loss_count`` is as for ``remember``."""
         with self._lock:
             entry = self._progress.get(key) or (self._acknowledged.get(key) if is_redelivered else None)
-            # Without a loss between the two deliveries, they are different messages with the same key.
+            # A message comes back only after a loss. With no loss in between, these are two messages with the same key.
             return entry[1] if entry is not None and entry[0] != loss_count else None
 
     def forget(self, key: Hashable, is_confirmed: bool) -> None:
-        """Record that a message is done. If nothing has confirmed its acknowledgement, a loss can bring it back."""
+        """Record that a message is done. Keep its progress if the acknowledgement is unconfirmed, and may be lost."""
         with self._lock:
             if (entry := self._progress.pop(key, None)) is not None and not is_confirmed:
                 _keep(self._acknowledged, key, entry)
@@ -98,10 +107,14 @@ class ListenerState:
     # The batch limit
 
     def halve_batch(self, count: int, now: float) -> None:
-        """Stay below a batch of ``count`` messages, which was blocked or refused. The target may only be full."""
+        """Limit batches to half of ``count``, the size of a blocked or refused batch.
+
+        The limit expires, because the target may only have been full at the time.
+        """
         self._batch_limit = max(count // 2, 1), now + _BATCH_LIMIT_SECONDS
 
     def limit_batch(self, size: int, now: float) -> int:
+        """Return ``size``, or the limit of ``halve_batch`` if that is lower and has not expired."""
         limit = self._batch_limit
         return size if limit is None or now >= limit[1] else min(size, limit[0])
 
@@ -109,5 +122,5 @@ class ListenerState:
 def _keep(entries: OrderedDict[Hashable, tuple[int, Progress]], key: Hashable, entry: tuple[int, Progress]) -> None:
     entries[key] = entry
     entries.move_to_end(key)
-    if len(entries) > MAX_REMEMBERED:  # the oldest was probably settled, here or elsewhere
+    if len(entries) > MAX_REMEMBERED:  # the oldest message has probably been finished, here or in another process
         entries.popitem(last=False)

@@ -120,7 +120,7 @@ class Pipeline:
 
 
 class _InnerCall:
-    """Encloses what one ``call_next`` runs."""
+    """Encloses what one ``call_next`` runs. It keeps the context variables, and drops the sends of a failed call."""
 
     def __init__(self, context: ListenerContext) -> None:
         self._context = context
@@ -131,10 +131,12 @@ class _InnerCall:
 
     def __exit__(self, error_class: type[BaseException] | None, *_: object) -> None:
         context = self._context
-        if context._variables is None:  # the middleware may be about to reset its variables
+        if context._variables is None:  # keep the innermost values, before middleware resets them
             context._variables = copy_context()
         if error_class is not None and context._outcome is None:
-            del context.sent[self._earlier_sends :]  # the middleware may catch the error, and the message is committed
+            # The middleware may catch the error. The message is then committed, and must not carry the failed call's
+            # sends.
+            del context.sent[self._earlier_sends :]
 
 
 def check_middleware(middleware: Middleware) -> Middleware:
@@ -151,7 +153,7 @@ def check_middleware(middleware: Middleware) -> Middleware:
 
 
 def check_takes_lists(middleware: Middleware) -> None:
-    """Raise ``ValueError`` unless the middleware is made for lists. One that authenticates would check too little."""
+    """Raise ``ValueError`` unless the middleware is made for lists. Otherwise it might check only one message."""
     if not getattr(middleware, "takes_lists", False):
         raise ValueError(
             f"middleware {_name(middleware)} would run once for a whole list, because the listener has a list_size: "
@@ -163,7 +165,7 @@ def thread_traceback(thread_id: int | None) -> TracebackType | None:
     """Return the present stack of a thread that is running a pipeline, as a traceback that can be logged."""
     traceback = None
     for frame in read_stack(thread_id):
-        if frame.f_code.co_filename == __file__:  # the frames outside the handler are ours
+        if frame.f_code.co_filename == __file__:  # this frame and those outside it belong to the worker
             break
         traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno or 0)
     return traceback

@@ -25,11 +25,11 @@ class OversizeBackoff:
         self._lock = threading.Lock()
 
     def on_oversized_message(self, subscribed_at: float, now: float) -> float | None:
-        """Begin the next wait, and return its length. Return None if another unit has begun it already."""
+        """Begin the next wait, and return its length. Return None if another unit has already begun the wait."""
         with self._lock:
             if subscribed_at < self.until:
                 return None
-            is_same_trouble = now - self.until < _MAX_WAIT_SECONDS
+            is_same_trouble = now - self.until < _MAX_WAIT_SECONDS  # after a long quiet time, start afresh
             self._seconds = min(_GROWTH * self._seconds, _MAX_WAIT_SECONDS) if is_same_trouble else _FIRST_WAIT_SECONDS
             self.until = now + self._seconds
             return self._seconds

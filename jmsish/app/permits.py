@@ -1,4 +1,8 @@
-"""Decides when a listener may call its handler: within its concurrency, once for each group, and not in an outage."""
+"""Decides when a listener may call its handler. Each call needs a *permit*.
+
+A listener has at most ``concurrency`` calls, at most one call for each message group, and no call during an outage. The
+units alone cannot ensure that, because those of a retry queue count too, and a call can outlast its connection.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ class Caller(Protocol):
     """Whoever makes a call of the handler."""
 
     def wake(self) -> None:
-        """Have ``begin_call`` tried again."""
+        """End the caller's sleep, so that it tries ``begin_call`` again."""
 
 
 class Outage(NamedTuple):
@@ -30,7 +34,7 @@ class CallPermits:
 
     def __init__(self, concurrency: int) -> None:
         self.outage: Outage | None = None
-        """Lasts beyond its time, until one call has got through."""
+        """The present outage. It lasts beyond its time, until a trial call has ended without reporting another."""
         self._concurrency = concurrency
         self._lock = threading.Lock()
         self._calls: dict[Caller, str | None] = {}
@@ -43,7 +47,7 @@ class CallPermits:
         """Return whether a call may begin. If not, the caller keeps its place in line. ``end_call`` must follow.
 
         Args:
-            caller: It is woken when it should try again, except at the end of an outage's time.
+            caller: Is woken when it should try again. Only for the end of an outage must it set a timer itself.
             group: The message's ``JMSXGroupID``.
             now: The time on the worker's clock.
             is_paused: Whether the message's own call has reported an outage.
@@ -69,7 +73,7 @@ class CallPermits:
                 self._busy_groups.remove(group)
             if caller is self._trial:
                 self._trial = None
-                if self.outage is not None and self.outage.until <= now:  # else an older call has extended it
+                if self.outage is not None and self.outage.until <= now:  # unless an older call has extended the outage
                     self.outage = None
             if outage is not None:
                 self.outage = max(outage, self.outage or outage)
@@ -84,12 +88,13 @@ class CallPermits:
         """Return the waiting callers that may begin now."""
         room = self._concurrency - len(self._calls)
         if self.outage is not None:
+            # Once the outage's time is over, a single trial call may begin.
             room = min(room, 1) if now >= self.outage.until and self._trial is None else 0
         if room <= 0:
             return []
         chosen: list[Caller] = []
         groups = set(self._busy_groups)
-        # A paused message goes last, because the outage may be its own fault.
+        # A paused message goes last, because the outage may concern only that message.
         for caller, waiter in sorted(self._waiters.items(), key=lambda item: item[1].is_paused):
             if waiter.group not in groups and len(chosen) < room:
                 chosen.append(caller)

@@ -42,13 +42,14 @@ _MIN_PAUSE_DELAY = 0.01
 _MAX_PAUSE_DELAY = 5.0  # short, so that work resumes soon after an outage
 _MIN_EXTRA_ATTEMPT_DELAY = 0.1
 _MAX_JITTER = 1.25
+# How many calls in a row may lose their database connection before that counts as the message's fault.
 _FREE_DROPS = 2
 _MAX_REFUSALS = 5  # half of the deliveries that Artemis allows by default
 _MAX_SUMMARY_LENGTH = 1000
 
 
 class _Default(int):
-    """A number that the application has not chosen."""
+    """Marks the default of ``max_deliveries``, so that ``has_chosen_limit`` can tell it from the same number."""
 
 
 DEFAULT_MAX_DELIVERIES: int = _Default(8)
@@ -110,7 +111,7 @@ class Action(Enum):
 
 
 class Detail(IntEnum):
-    """What a dead letter says about its message. If the broker refuses it, the next one says less."""
+    """How much a dead letter says about its message. If the broker refuses the letter, the next try says less."""
 
     DIAGNOSTICS = 2
     ORIGIN = 1
@@ -140,7 +141,7 @@ class Decision(NamedTuple):
 
 
 class Progress:
-    """What a listener remembers of a message, across reconnects. Class attributes as defaults keep a new one cheap."""
+    """What a listener remembers of a message across reconnects. The defaults are class attributes, for speed."""
 
     attempts = 0
     """The number of failed attempts."""
@@ -153,18 +154,19 @@ class Progress:
     drops = 0
     """The number of consecutive calls in which the handler lost its database connection."""
     refusals = 0
-    """The number of its commits that the broker has refused, taking the message back each time."""
+    """The number of the message's commits that the broker has refused, taking the message back each time."""
     refusal: Exception | None = None
-    """The last of those, until the next delivery has decided what follows."""
+    """The error of the last refused commit, until the next delivery has decided what follows."""
     goes_alone = False
-    """Whether it must not share a commit, because one that it was part of has been refused."""
+    """Whether the message must be committed alone, because it was part of a commit that failed."""
     pauses = 0
+    """The number of tries in the present pause, each of which doubles the delay."""
     paused_at: float | None = None
     """When the current pause began, on the worker's clock."""
     retry_at: float | None = None
-    """When the next try is due, on the worker's clock, if the failure itself has sent the message back."""
+    """When the next try is due, on the worker's clock, if the failure has also ended the consumer."""
     dead_letter: Decision | None = None
-    """The decision to dead-letter the message, which still holds if it comes back."""
+    """The decision to dead-letter the message, which still holds if the message comes back."""
 
 
 @dataclass(frozen=True)
@@ -218,12 +220,14 @@ class RetryPolicy:
                 return Failure(Cause.UNAVAILABLE, error)
             if cls.__name__ == "ExceptionGroup":  # from a task group; the class is a built-in only from Python 3.11
                 members = [self.classify(member) for member in getattr(error, "exceptions", ())]
-                if members and all(member.cause is members[0].cause is not Cause.FAILED for member in members):
+                # A group has its members' cause if they all have the same. A mixed group is an ordinary failure.
+                causes = {member.cause for member in members}
+                if len(causes) == 1 and Cause.FAILED not in causes:
                     return max(members, key=lambda member: member.retry_after or 0)
         return Failure(Cause.FAILED, error)
 
     def _limit_wait(self, retry_after: object) -> float | None:
-        if not (isinstance(retry_after, (int, float)) and retry_after > 0):  # a subclass may set anything
+        if not (isinstance(retry_after, (int, float)) and retry_after > 0):  # a subclass may have set any value
             return None
         return max(retry_after if self.max_pause is None else min(retry_after, self.max_pause), _MIN_PAUSE_DELAY)
 
@@ -243,7 +247,8 @@ class RetryPolicy:
         if isinstance(error, CommitLost):  # a test's fault takes no time, and brings a message nearer to no limit
             return Decision(Action.PAUSE, error)
         progress.drops = progress.drops + 1 if cause is Cause.DROPPED else 0
-        if cause is Cause.UNAVAILABLE or 0 < progress.drops <= _FREE_DROPS:
+        is_free_drop = 0 < progress.drops <= _FREE_DROPS
+        if cause is Cause.UNAVAILABLE or is_free_drop:
             if self.has_paused_too_long(progress, now):
                 return Decision(Action.DEAD_LETTER, error, note=f"paused for max_pause, {self.max_pause:g} s")
             decision = Decision(Action.PAUSE, error, retry_after or self._next_pause(progress))
@@ -256,7 +261,7 @@ class RetryPolicy:
             decision = Decision(Action.RETRY, error, self.delay(progress.attempts))
             if self.requeues:
                 decision = Decision(Action.REQUEUE, error, decision.delay * random.uniform(1, _MAX_JITTER))
-        # Expiry does not undo the work of a handler that has succeeded.
+        # Expiry only prevents another call. The sends of a handler that has succeeded are still repeated.
         needs_handler = not is_handled or decision.action is Action.REQUEUE
         if needs_handler and expires_in is not None and expires_in <= decision.delay:
             return Decision(Action.DEAD_LETTER, error, note="expired before the next attempt", is_final=True)
@@ -265,7 +270,7 @@ class RetryPolicy:
     def reconsider(self, progress: Progress, removal: Decision, failure: Failure) -> Decision:
         """Return what to do after the broker has refused a dead letter or a delayed copy."""
         if removal.action is Action.REQUEUE:
-            return removal._replace(action=Action.RETRY)
+            return removal._replace(action=Action.RETRY)  # hold the message instead
         if removal.detail and _may_be_too_large(failure):
             return removal._replace(detail=Detail(removal.detail - 1))
         delay = self._next_pause(progress)
@@ -287,7 +292,7 @@ class RetryPolicy:
         return progress.refusals >= limit or delivery_count > self.max_deliveries
 
     def has_paused_too_long(self, progress: Progress, now: float) -> bool:
-        """Start the pause's clock if it is not running, and return whether it has reached ``max_pause``."""
+        """Start the pause's clock if it is not running, and return whether the pause has reached ``max_pause``."""
         if progress.paused_at is None:
             progress.paused_at = now
         return self.max_pause is not None and now - progress.paused_at >= self.max_pause
@@ -313,7 +318,7 @@ def is_unwanted(request: Message, destination: Destination, error: Exception) ->
     """Return whether a handler's send failed only because its topic has no subscriber, or the requester has gone."""
     if not isinstance(error, JMSError):
         return False
-    if destination.is_temporary:  # brokers report a deleted one in many ways
+    if destination.is_temporary:  # brokers report a deleted destination in many ways, so rule out the other causes
         is_unsendable = isinstance(error, (MessageFormatError, UnsupportedFeatureError, JMSSecurityError))
         if is_unsendable or error.condition in (MESSAGE_SIZE_EXCEEDED, "amqp:not-implemented"):
             return False
@@ -324,11 +329,13 @@ def is_unwanted(request: Message, destination: Destination, error: Exception) ->
 
 
 def _may_be_too_large(failure: Failure) -> bool:
-    """Return whether the message itself was refused, unlike its destination. Brokers also limit the header's size."""
+    """Return whether the broker has refused the message itself, and not its destination.
+
+    Any such refusal may be about size, because brokers also limit the size of the properties.
+    """
     cause, error, _ = failure
-    if getattr(error, "condition", None) == MESSAGE_SIZE_EXCEEDED or isinstance(
-        error, (MessageFormatError, ValueError)
-    ):
+    is_too_large = getattr(error, "condition", None) == MESSAGE_SIZE_EXCEEDED
+    if is_too_large or isinstance(error, (MessageFormatError, ValueError)):
         return True
     is_rejected = isinstance(error, SendRejectedError) and error.condition not in (None, UNAUTHORIZED_ACCESS)
     return is_rejected and cause is Cause.FAILED

@@ -2,11 +2,11 @@
 
 Artemis ties each group to one consumer, and stops at the first message whose consumer has no credit. A plain prefetch
 is no remedy: Artemis would spend it on new groups too, and tie them to a busy unit while others are idle. So a busy
-unit asks for a message only while another one is waiting in vain, and with a drain, which leaves no credit behind. What
-it gets then is the message at which the queue has stopped.
+unit asks for a message only while another unit is waiting in vain. It asks with a drain, which leaves no credit behind,
+and so gets just the message at which the queue has stopped.
 
-A request can also cross a burst on its way, and catch the first message of a new group. Artemis then ties that group to
-the busy unit for good, so after such a catch the unit asks only rarely.
+If a burst of messages reaches the queue just before such a request, the request can catch the first message of a new
+group. Artemis then ties that group to the busy unit for good, so after such a catch the unit asks only rarely.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from jmsish.engine.delivery import Delivery
 
 MAX_UNREAD = 32
 _MAX_KNOWN_GROUPS = 1000
-_EAGER_CHECKS = 10  # after this many without a message, only one in this many asks, because a quiet queue is likelier
+# After this many checks without a message, the queue is probably just quiet, so only every tenth check asks.
+_EAGER_CHECKS = 10
 
 
 class GroupReadAhead:
@@ -28,9 +29,10 @@ class GroupReadAhead:
     def __init__(self, consumer: ClientConsumer) -> None:
         self._consumer = consumer
         self._checks = 0
-        self._groups: OrderedDict[str, None] = OrderedDict()  # those that are tied to the consumer, last used last
+        self._groups: OrderedDict[str, None] = OrderedDict()  # the consumer's groups, least recently used first
 
     def on_grouped_message(self, group: str) -> None:
+        """Record that Artemis has tied a group to this unit's consumer."""
         self._consumer.declines = self._declines
         self._groups.pop(group, None)
         self._groups[group] = None
@@ -56,10 +58,11 @@ class GroupReadAhead:
         """Return whether ``make_room`` has caught a message without a group, which an idle unit can take at once."""
         consumer = self._consumer
         self._checks = 0
+        # The delivery answers a request of ``make_room`` if the link is draining, but no requeue or receive is waiting.
         is_extra = delivery.link.drain and consumer.drain.future is None and consumer.waiter is None
         if not is_extra:
             return False
         group = read_group(consumer, delivery)
-        if group not in self._groups:  # the queue had not stopped, so the request has crossed a burst
+        if group not in self._groups:  # the queue had not stopped at this unit, so ask only rarely from now on
             self._checks = _EAGER_CHECKS
         return group is None and not delivery.is_presettled

@@ -29,12 +29,13 @@ class Call:
     context: ListenerContext
     started: float
     seen_at: float
-    """When the worker's own code last ran beside it."""
+    """When the worker's own code last ran during the call. A long gap is a stall."""
     is_reported: bool = False
+    """Whether the call has been logged as overdue."""
 
 
 class Troubles:
-    """What troubles each unit of a listener at present, so that a common cause is reported once."""
+    """The present trouble of each unit of a listener, so that a cause that affects several units is reported once."""
 
     def __init__(self) -> None:
         self.isolated: set[Destination] = set()
@@ -44,7 +45,7 @@ class Troubles:
         self._causes: dict[Reporter, object] = {}
 
     def record(self, unit: Reporter, cause: object) -> bool:
-        """Record a unit's trouble, or None for its end. Return whether no other unit has the same."""
+        """Record the cause of a unit's trouble, or None for its end. Return whether no other unit has that cause."""
         with self._lock:
             self._causes[unit] = None
             is_first = cause not in self._causes.values()
@@ -52,7 +53,11 @@ class Troubles:
             return is_first
 
     def record_losses(self, count: int) -> bool:
-        """Return whether consumers have been lost since the last call. A busy unit notices a loss much later."""
+        """Return whether consumers have been lost since the last call.
+
+        Comparing causes would not do here, because a busy unit notices a loss long after the other units have
+        recovered.
+        """
         with self._lock:
             is_new = count > self._reported_losses
             self._reported_losses = count
@@ -60,7 +65,7 @@ class Troubles:
 
 
 class Reporter:
-    """Reports for one unit. ``timeout`` is the worker's."""
+    """Keeps one unit's counts and its ``problem``, and writes its log records. ``timeout`` is the worker's."""
 
     def __init__(self, dispatcher: Dispatcher, source: Destination, troubles: Troubles, timeout: float) -> None:
         self.problem: str | None = "connecting"
@@ -89,7 +94,7 @@ class Reporter:
         return TimeoutError(call.context._describe_wait(self._timeout)) if is_silent else None
 
     def check_call(self, call: Call, now: float, read_stack: ReadStack) -> bool:
-        """Report a call that is overdue or waits for a silent database, and return whether it is such a call."""
+        """Report a call that is overdue or waits for a silent database, and return whether either is the case."""
         job = call.job
         if (silence := self._find_silence(call, now)) is not None:
             self._count_pause(job, _describe_pause(job), silence, with_traceback=True)
@@ -115,7 +120,7 @@ class Reporter:
         """Report a failure once for all units. ``loss_count`` is the listener's, if this unit has lost its consumer."""
         problem = f"cannot consume from {self._source}: {error}"
         is_new = self._troubles.record(self, str(error)) and problem != self.problem
-        if loss_count is not None:  # its text depends on what the unit was doing
+        if loss_count is not None:  # one loss gives different errors, depending on what each unit was doing
             is_new = self._troubles.record_losses(loss_count)
         if is_new:
             _log.warning("will retry: %s", problem)
@@ -177,7 +182,7 @@ class Reporter:
         first.log(logging.WARNING, text, first.listener.name, size, first, summarize_error(error))
 
     def on_decision(self, job: Job, decision: Decision, refusal: Exception | None) -> None:
-        """Report a pause or a retry. ``refusal`` is set if it follows a refused dead letter or delayed copy."""
+        """Report a pause or a retry. ``refusal`` is the error of a refused dead letter or delayed copy, if any."""
         if decision.action is Action.PAUSE:
             is_new = job.reported_pause is None
             self.on_pause(job, decision.error, is_dead_letter=refusal is not None)
@@ -210,6 +215,7 @@ class Reporter:
         self.problem = self.problem or f"{_describe_pause(job)}: {reason}"
 
     def resume(self) -> None:
+        """Clear the unit's problem, because the unit is making progress again."""
         if self.problem is not None:
             self.problem = None
             self._troubles.record(self, None)

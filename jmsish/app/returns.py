@@ -1,15 +1,18 @@
 """Keeps the order of a group whose messages go back to a RabbitMQ quorum queue.
 
-Such a queue puts a returned message behind those that were returned earlier, although they may be its successors. So a
-consumer that gets one fetches them all, and they go back together. Each return brings them nearer to the queue's
-delivery limit, at which it deletes them. Nothing is therefore fetched:
+A quorum queue puts a returned message behind the messages that were returned earlier, even if those are its successors.
+So a consumer that receives a returned message *fetches* all the others too. If they must go back again, they then go
+back together, and in order.
+
+Each return brings a message nearer to the queue's delivery limit, at which the queue deletes it. Nothing is therefore
+fetched:
 
     for a message without a group
-    for one without spare returns (see ``history``)
-    for the queue's sole returned message, since looking behind it would make its successor another one
+    for a message without spare returns (see ``history``)
+    for the queue's sole returned message, since looking behind it would turn its successor into a returned message
 
-After two returns, the consumer takes such messages one at a time instead. A clean stop finishes the one that it has
-asked for and leaves the others untouched, whatever limit a policy has set.
+After two returns, the consumer takes a group's messages one at a time instead. A clean stop then finishes the message
+that the consumer has asked for, and leaves the others untouched in the queue, whatever limit a policy has set.
 """
 
 from __future__ import annotations
@@ -32,13 +35,13 @@ from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.types import Int, Symbol
 
-_SOLE_RETURN = Symbol("x-opt-jmsish-alone")  # its value is the number of the return to which it applies
+_SOLE_RETURN = Symbol("x-opt-jmsish-alone")  # its value is the count of returns for which the mark is valid
 _FETCH_SECONDS = 5.0
-_MAX_CREDIT = 16  # the last request can fetch this many messages that have never been returned
+_MAX_CREDIT = 16  # a fetch's last request can bring up to this many messages that were never returned
 
 
 def count_returns(delivery: Delivery) -> tuple[int, int]:
-    """Return how often a message has gone back to a quorum queue: after a failure, and in all."""
+    """Return how often a message has gone back to a quorum queue: the failed deliveries, and all returns."""
     try:
         failures = delivery_count_of(delivery.payload)
     except DecodeError:
@@ -60,14 +63,14 @@ def is_grouped(consumer: ClientConsumer, delivery: Delivery) -> bool:
 
 
 class ReturnedMessages:
-    """Applies these rules to one consumer. On other queues, it does nothing."""
+    """Applies the module's rules to one consumer. On other brokers and on streams, it fetches nothing."""
 
     def __init__(self, consumer: ClientConsumer, dispatcher: Dispatcher) -> None:
         self.applies = consumer.session.connection.profile.counts_releases and not consumer.redelivery.reads_stream
         self.are_held = False
-        """Whether they have been fetched, and not released since."""
+        """Whether the returned messages have been fetched, and not released since."""
         self.has_timed_out = False
-        """Whether the broker has used up the ``close_timeout`` already."""
+        """Whether a wait for the broker has already used up the ``close_timeout``."""
         self._consumer = consumer
         self._connection = consumer.session.connection
         self._dispatcher = dispatcher
@@ -75,22 +78,28 @@ class ReturnedMessages:
         self._policies = [listener.policy for listener in dispatcher.listeners.values()]
         self._returns_together = min(map(count_returns_together, self._policies))
         self._has_looked = False
+        """Whether ``fetch`` has run for this consumer."""
         self._had_unread = False
+        """Whether unread messages may have gone back when the consumer was lost."""
 
     def must_fetch_before(self, delivery: Delivery, history: History) -> bool:
-        """Return whether a received message must be put back for ``fetch``. That happens once for each consumer."""
+        """Return whether a received message must become unread again for a ``fetch``. That happens only once."""
         may_fetch = not self._has_looked and self._dispatcher.flow.prefetch != 0
         return may_fetch and 0 < history.returns < self._returns_together and self._needs_fetch(delivery)
 
     def must_keep(self, suspect: Delivery) -> bool:
-        """Return whether giving a suspect back could reorder a group, and it can afford another's crash."""
+        """Return whether a unit must keep a suspect even without the turn.
+
+        That is so if giving the suspect back could reorder a group, and the suspect can afford the return that another
+        suspect's crash would cost it.
+        """
         has_place = (
             self.applies and count_returns(suspect)[1] > 0 and (self.are_held or is_grouped(self._consumer, suspect))
         )
         return has_place and self._count_spare(suspect) >= 0
 
     def must_finish(self, delivery: Delivery) -> bool:
-        """Return whether a message must be handled even at a stop, because it would go back behind its successors."""
+        """Return whether a message must be handled even at a stop, because a return would reorder its group."""
         return (
             self.applies
             and count_returns(delivery)[1] >= self._returns_together
@@ -98,14 +107,15 @@ class ReturnedMessages:
         )
 
     def receive_last(self) -> Procedure[Delivery | None]:
-        """Await what the closing consumer has asked for, and deliver the next message if ``must_finish`` holds."""
+        """Wait for what the closing consumer has asked for. Return the next message if ``must_finish`` holds for it."""
         consumer = self._consumer
-        if consumer.drain.future is not None:  # another unit is waiting for messages, and comes here afterwards
+        # Another unit is already draining the consumer, and makes this same check afterwards.
+        if consumer.drain.future is not None:
             return None
         # A returned message may be on its way. The session's close would release it alone, behind its successors.
         if not consumer.unsettled:
             yield from self.withdraw_credit()
-        # It must not pass a message that another unit has not finished.
+        # While another unit has an unfinished message, the next message must not be handled ahead of it.
         if consumer.unsettled or self.has_timed_out or not consumer.buffer or not self.must_finish(consumer.buffer[0]):
             return None
         if (delivery := consumer.take()) is not None:
@@ -113,7 +123,7 @@ class ReturnedMessages:
         return delivery
 
     def withdraw_credit(self) -> Procedure[None]:
-        """Wait for what the closing consumer has asked for. The wait counts toward the ``close_timeout``."""
+        """Wait for the messages that the closing consumer has asked for, within the ``close_timeout``."""
         consumer = self._consumer
         if consumer.link is not None and consumer.link.credit and not self.has_timed_out:
             try:
@@ -125,27 +135,36 @@ class ReturnedMessages:
         """Fetch the remaining returned messages into the consumer's buffer, and restore their order."""
         consumer = self._consumer
         self._has_looked = True
-        if any(map(self._needs_fetch, consumer.buffer)) and not any(map(self._is_near_limit, consumer.buffer)):
+        needs_fetch = any(map(self._needs_fetch, consumer.buffer))
+        if needs_fetch and not any(map(self._is_near_limit, consumer.buffer)):
             self.are_held = True
-            with suppress(JMSError):  # the caller's next step meets a lasting failure too
+            with suppress(JMSError):  # if the failure lasts, the caller's next step raises it
                 yield from self._fill_buffer()
-            # A loss during a fetch moves the first messages to the end, where they have one failure more than the rest.
+            # A connection that was lost during an earlier fetch has moved the first messages to the end of the queue.
+            # They have one failure more than the rest, so sorting by failures restores the order.
             consumer.buffer.extend(sorted(consumer.take_unread(), key=lambda each: -count_returns(each)[0]))
 
     def on_loss(self) -> None:
+        """Record that messages may have gone back to the broker unfinished."""
         self._had_unread |= self._consumer.may_hold_unread
         self._state.record_loss(self._connection.wall_milliseconds())
 
     def prepare_close(self, unfinished: Sequence[Delivery]) -> Procedure[None]:
-        """Have the returned messages go back together. The ``unfinished`` ones are in the buffer, unless it is lost."""
+        """Before a close, fetch the returned messages so that all go back together, or mark a sole returned message.
+
+        The ``unfinished`` messages are already back in the buffer, unless the consumer has been lost.
+        """
         consumer = self._consumer
         if not self.applies:
             return
         if not self.are_held and any(map(self._needs_fetch, consumer.buffer)):
             yield from self.fetch()
-        if len(unfinished) == 1 and not self._had_unread and not self._may_have_followers(unfinished[0]):
+        goes_back_alone = len(unfinished) == 1 and not self._had_unread
+        if goes_back_alone and not self._may_have_followers(unfinished[0]):
+            # The next consumer need not fetch anything behind this message. An annotation tells other processes so. A
+            # lost consumer cannot set the annotation, so this process also keeps the message's hash.
             self._state.sole_returns[consumer.destination] = hash_bare_message(unfinished[0])
-            for delivery in consumer.take_unread():  # a mark tells other processes, but a lost consumer cannot set it
+            for delivery in consumer.take_unread():
                 consumer.session.deliveries.send_outcome(delivery, _mark_sole_return(delivery))
         elif unfinished:
             self._state.sole_returns.pop(consumer.destination, None)
@@ -155,7 +174,7 @@ class ReturnedMessages:
         return has_followers and is_grouped(self._consumer, delivery) and self._count_spare(delivery) > 0
 
     def _may_have_followers(self, delivery: Delivery) -> bool:
-        """Return whether further returned messages may come after this one."""
+        """Return whether further returned messages may follow this message in the queue."""
         _, returns = count_returns(delivery)
         if hash_bare_message(delivery) == self._state.sole_returns.get(self._consumer.destination):
             return False
@@ -165,6 +184,7 @@ class ReturnedMessages:
             return True
 
     def _count_spare(self, delivery: Delivery) -> int:
+        """Return the message's spare returns under the strictest policy of the source's listeners."""
         counts = count_returns(delivery)
         return min(count_spare_returns(*counts, policy) for policy in self._policies)
 
@@ -172,12 +192,13 @@ class ReturnedMessages:
         return self._count_spare(delivery) < 0
 
     def _fill_buffer(self) -> Procedure[None]:
+        """Ask for messages in growing steps, until a message arrives that was never returned, or a limit is reached."""
         consumer = self._consumer
         deadline = self._connection.request_deadline(_FETCH_SECONDS)
         room = self._connection.options.prefetch_bytes or math.inf
         credit = 0
         latest = list(consumer.buffer)
-        while latest and all(count_returns(each)[1] for each in latest) and room > 0 and consumer.link is not None:
+        while _are_all_returned(latest) and room > 0 and consumer.link is not None:
             earlier = set(consumer.buffer)
             credit = min(credit + 1, _MAX_CREDIT)
             consumer.link.flow(max(credit, consumer.link.credit))
@@ -185,13 +206,20 @@ class ReturnedMessages:
             latest = [each for each in consumer.buffer if each not in earlier]
             room -= sum(len(each.payload) for each in latest)
             if endangered := list(filter(self._is_near_limit, latest)):
-                for each in endangered:  # these go ahead, or each return would bring them nearer to deletion unseen
+                # Release these messages at once, at the cost of their order. If they were held, each further return
+                # would bring them nearer to deletion without a call of the handler.
+                for each in endangered:
                     consumer.buffer.remove(each)
                     consumer.session.deliveries.send_outcome(each, RELEASED)
                 return
 
 
+def _are_all_returned(deliveries: Sequence[Delivery]) -> bool:
+    return bool(deliveries) and all(count_returns(each)[1] for each in deliveries)
+
+
 def _mark_sole_return(delivery: Delivery) -> Modified:
+    """Return the outcome that releases a message, counts that return, and marks the message as the only one."""
     annotations = dict(counted_release(delivery.payload).message_annotations or {})
     annotations[_SOLE_RETURN] = Int(min(count_returns(delivery)[1] + 1, Int.MAX))
     return Modified(delivery_failed=False, message_annotations=annotations)

@@ -43,7 +43,7 @@ class Source:
             )
 
     def name_retry_queue(self, client_id: str | None) -> Destination:
-        """Return the queue for delayed copies. One sent to a topic would reach every subscription."""
+        """Return the queue for delayed copies. A copy that was sent to the topic would reach every subscription."""
         if self.subscription is None:
             return self.destination
         return Queue(".".join(filter(None, (client_id, self.subscription, "retry"))))
@@ -148,7 +148,7 @@ class ListenerSettings:
         return replace(self, middleware=(*middleware, *self.middleware))
 
     def list_conflict_keys(self) -> list[Hashable]:
-        """Return what another listener must have in common with this one in order to conflict with it."""
+        """Return this listener's conflict keys. Two listeners can conflict only if they have a key in common."""
         return [self.source, (self.source, self.type), *self.list_subscription_names()]
 
     def list_subscription_names(self) -> list[Hashable]:
@@ -177,7 +177,7 @@ class Listener:
 
 @dataclass(eq=False)
 class Dispatcher:
-    """The listeners that share a consumer for each unit of concurrency, and the state that those consumers share."""
+    """The listeners that get their messages from the same consumers, and the state that outlasts those consumers."""
 
     listeners: dict[str | None, Listener]
     """The listener for each JMSType. None stands for all other types."""
@@ -199,7 +199,7 @@ class Dispatcher:
         return [*self.listeners] != [None]
 
     def find_listener(self, message: Message) -> Listener:
-        """Return a message's listener. For an unknown type, that is the one whose dead-letter queue takes it."""
+        """Return a message's listener. For an unknown type, return the listener that dead-letters it."""
         return self.listeners.get(message.jms_type) or self.default_listener
 
 

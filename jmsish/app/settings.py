@@ -13,7 +13,7 @@ from jmsish.options.keywords import Password
 _CALL_TIMEOUTS = ("request_timeout", "send_timeout")
 _TIMEOUTS = ("connect_timeout", *_CALL_TIMEOUTS, "close_timeout")
 _DELAY_OPTION = re.compile(r"(?<!initial)reconnect(delay|backoff)")
-"""Finds the options for the delay between attempts, in any spelling. Their values could equal the defaults."""
+"""Finds the options for the reconnect delay by name, since a value that the user has set may equal the default."""
 
 
 class ConnectKeywords(OptionKeywords, total=False):
@@ -48,5 +48,5 @@ class ConnectionSettings:
 
     @property
     def attempt_timeout(self) -> float:
-        """The seconds that a caller waits for another's attempt to connect, which may meet silent brokers first."""
+        """The seconds that a caller waits for another caller's attempt to connect, which may meet silent brokers."""
         return self.timeout + sum(broker.options.connect_timeout or 0 for broker in self.target.alternatives[1:])

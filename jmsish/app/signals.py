@@ -22,7 +22,7 @@ STOP_SIGNALS = find_signals("SIGTERM", "SIGINT", "SIGBREAK")
 
 _active: list[StopSignals] = []
 _previous: dict[int, Any] = {}
-"""The handlers that ours have replaced. Only the main thread changes this."""
+"""The signal handlers that ``_on_signal`` has replaced. Only the main thread changes this."""
 _has_signal = False
 """Whether a stop signal has arrived since our handlers were last installed."""
 
@@ -48,7 +48,7 @@ class StopSignals:
                 emulate_default_actions(STOP_SIGNALS)
                 for number in STOP_SIGNALS:
                     _previous[number] = signal.signal(number, _on_signal)
-                self._keeps_handlers, _has_signal = True, False  # gevent runs its threads there
+                self._keeps_handlers, _has_signal = True, False  # with gevent, other threads get here too
         return self
 
     def __exit__(self, *exc_info: object) -> None:
@@ -92,7 +92,7 @@ def exit_by_signal(number: int, frame: object = None) -> NoReturn:
     """End the process at once, as the signal's default action does."""
     signal.signal(number, signal.SIG_DFL)
     signal.raise_signal(number)
-    os._exit(128 + number)  # PID 1 survives that, and exits with the status that a shell would report
+    os._exit(128 + number)  # PID 1 survives the signal, and exits with the status that a shell would report
 
 
 def is_handled(number: int) -> bool:
@@ -118,7 +118,8 @@ def stop_on_hangup() -> Iterator[None]:
 
 
 def _on_hangup(number: int, frame: object) -> None:
-    # Never the second signal: a closing terminal sends SIGHUP twice, and systemd can send it right after SIGTERM.
+    # A hangup must never count as the second signal, which would end the process at once. A closing terminal sends
+    # SIGHUP twice, and systemd can send it right after SIGTERM.
     if not _has_signal:
         signal.raise_signal(signal.SIGTERM)
 

@@ -41,7 +41,7 @@ class UnroutedSends:
         self.report()
 
     def report(self, is_final: bool = False) -> None:
-        """Log the drops since the last warning, if that is old enough or the sender has stopped."""
+        """Log the drops since the last warning, if ``REPORT_SECONDS`` have passed or the sender has stopped."""
         with self._lock:
             if not self._unreported or not (is_final or monotonic() >= self._report_at):
                 return

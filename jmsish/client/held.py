@@ -72,7 +72,7 @@ class HeldDeliveries:
             consumer.wake_receiver()
 
     def discard_if_expired(self, delivery: Delivery) -> bool:
-        """Apply the rules for an unread message to a held one again, and return whether they have discarded it."""
+        """Check a held message again as if it were unread. Return whether it was discarded, because it has expired."""
         consumer = self._consumer
         is_discarded = self.holds(delivery) and not consumer.session.deliveries.decode_or_discard(consumer, delivery)
         delivery.context = None  # the holder has the decoded message already
@@ -82,12 +82,12 @@ class HeldDeliveries:
     def accept(self, deliveries: Sequence[Delivery]) -> bool:
         """Hand deliveries to the session, for its next commit or acknowledgement.
 
-        Return False, and change nothing, if one is no longer held or the transaction cannot commit.
+        Return False, and change nothing, if they are no longer held or the transaction cannot commit.
         """
         consumer = self._consumer
         session, connection = consumer.session, consumer.session.connection
         tracker, controller = session.deliveries, session.controller
-        # A link that ends takes all earlier deliveries with it, so the oldest one stands for the rest.
+        # A link that ends takes all earlier deliveries with it, so checking the oldest delivery is enough.
         if not self.holds(deliveries[0]):
             return False
         if controller is None:
@@ -95,8 +95,9 @@ class HeldDeliveries:
             return True
         if controller.accepted is None or controller.loss is not None or controller.rollback_reason is not None:
             return False
-        # A broker that reports a refused send only at the commit must leave us the messages if that fails. It does so
-        # for unsettled ones (Part 4, 4.4.4.2), and settles them itself if the commit succeeds.
+        # Some brokers report a refused send only by failing the commit, and the messages must then stay held. A failed
+        # commit leaves unsettled deliveries with the receiver (Part 4, 4.4.4.2), so do not settle them on such a
+        # broker. It settles them itself if the commit succeeds.
         settled = not (connection.is_direct and connection.profile.fails_commit_after_rejected_send)
         for delivery in deliveries:
             if not delivery.remote_settled:
@@ -110,7 +111,7 @@ class HeldDeliveries:
         self._consumer.unsettled += sum(map(self.holds, deliveries))
 
     def leave_locked(self, delivery: Delivery) -> None:
-        """Forget a delivery without an outcome. The broker delivers later ones first, until its lock expires."""
+        """Forget a delivery without sending an outcome. The broker delivers other messages until its lock expires."""
         if self.has_link(delivery):
             delivery.settled = True
             delivery.link.session.forget(delivery)
@@ -127,7 +128,9 @@ class HeldDeliveries:
 
     def release(self, deliveries: Sequence[Delivery]) -> None:
         """Prepare to close the session, so that these deliveries and the unread ones return without being counted."""
-        if any(map(self.has_link, deliveries)):  # The broker may have taken one back, and some count even a release.
+        # Record a loss even for a clean close: the broker may have taken a message back, and some brokers count a
+        # release.
+        if any(map(self.has_link, deliveries)):
             self._on_loss()
         self._consumer.count_presettled([each for each in deliveries if not self.holds(each)])
         self.mark_unread(deliveries)

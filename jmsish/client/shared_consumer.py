@@ -1,10 +1,10 @@
-"""Divides the messages of one consumer among several receivers, which finish them one by one.
+"""Distributes the messages of one consumer among several receivers, which finish them one by one.
 
 A message goes to the receiver that has been idle longest. It *waits* instead while an earlier message of its
-`JMSXGroupID` is unfinished. The shared consumer grants the credit itself, so the consumer's own prefetch is 0.
+`JMSXGroupID` is unfinished. The distributor grants the credit itself, so the consumer's own prefetch is 0.
 
-A lost connection or a crash counts against every message that is held, waiting or not. So each one is inspected when it
-arrives, and what has happened to it before decides how many more are asked for.
+A lost connection or a crash counts against every message that is held, waiting or not. So the distributor inspects each
+redelivery when it arrives, and that message's history decides how many more are asked for.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ class Redelivery(NamedTuple):
     max_held: int
     """How many redeliveries may be held at once, for as long as this is the latest message."""
     is_exclusive: bool = False
-    """Nothing else is handed out until its receiver has called `take_back`, or has acknowledged it."""
+    """Whether nothing else is handed out until the message's receiver has called `take_back` or has finished it."""
     is_near_deletion: bool = False
-    """Its receiver will dead-letter it unhandled, and that cannot wait for its group."""
+    """Whether the receiver will dead-letter the message unhandled, which is too urgent to wait for its group."""
 
 
 class Distributor:
-    """Hands out the deliveries of a consumer. It holds one for each receiver, plus `prefetch`, plus `extra_waiting`.
+    """Hands out the deliveries of a consumer.
+
+    The distributor holds one delivery for each receiver, plus `prefetch`, plus `extra_waiting`.
 
     Args:
         consumer: An attached consumer.
@@ -65,12 +67,13 @@ class Distributor:
         """The deliveries that receivers have given up, until they are released."""
         self._releases_early = False
         self._idle: deque[Future[Delivery | None]] = deque()
+        """The futures on which idle receivers wait, longest idle first."""
         self._handed_back: deque[Delivery] = deque()
         self._draining: Future[None] | None = None
-        """Ends with the poll or `take_back` that is using the link."""
+        """Completes when the poll or `take_back` that is using the link has ended."""
         self._is_taking_back = False
         self._groups: dict[object, deque[Delivery]] = {}
-        """The waiting deliveries of each group that has an unfinished one."""
+        """For each group that has an unfinished delivery, the deliveries that wait behind it."""
         self._group_of: dict[Delivery, object] = {}
         """The groups of the deliveries that receivers have."""
         self._ready: deque[object] = deque()
@@ -78,15 +81,15 @@ class Distributor:
         self._waiting_count = 0
         self._redeliveries: dict[Delivery, Redelivery] = {}
         """The redeliveries that wait or that receivers have."""
-        # Redeliveries come first and together, so the latest message is the best guess at the next.
-        # Until one has arrived, assume the worst.
+        # The inspection of the latest message, or None if that was a first delivery. Redeliveries come first and
+        # together, so the latest message is the best guess at the next. Until a message has arrived, assume the worst.
         self._latest: Redelivery | None = Redelivery(max_held=1, is_exclusive=True)
         self._exclusive: Delivery | None = None
-        """Stops the hand-out at once. Otherwise a burst would reach all idle receivers before the first could act."""
+        """The exclusive redelivery that has stopped the hand-out. Otherwise a burst would reach all idle receivers."""
 
     @property
     def is_closed(self) -> bool:
-        """Whether no more messages are handed out. A replaced link has taken the waiting ones with it."""
+        """Whether no more messages are handed out. If the link was replaced, the waiting messages went back with it."""
         consumer = self._consumer
         return consumer.closing or consumer.failure is not None or consumer.link is not self._link
 
@@ -97,7 +100,7 @@ class Distributor:
     # Receivers
 
     def join(self) -> bool:
-        """Add a receiver, unless it is too late for that."""
+        """Add a receiver. Return False if the distributor has closed."""
         if self.is_closed:
             return False
         self._receiver_count += 1
@@ -125,7 +128,7 @@ class Distributor:
         return [*given_up, *self._take_waiting()]
 
     def close(self) -> None:
-        """Stop handing out messages. Those that receivers have can still be acknowledged."""
+        """Stop handing out messages. The messages that receivers already have can still be acknowledged."""
         self._consumer.begin_close()
         self.replenish()
 
@@ -147,7 +150,8 @@ class Distributor:
         if not self._releases_early or consumer.failure is not None or consumer.link is not self._link:
             return
         self._held.release(self.take_unfinished())
-        # If this process dies, a message that it had released could overtake the unfinished one of the same group.
+        # Keep the successors of an unfinished message. If this process died, a successor that it had released could
+        # overtake that message.
         busy_groups = set(self._group_of.values())
         kept = [each for each in consumer.buffer if busy_groups and read_group(consumer, each) in busy_groups]
         for delivery in kept:
@@ -164,7 +168,7 @@ class Distributor:
         return delivery
 
     def receive(self, arrival: Future[Delivery | None]) -> Procedure[Delivery | None]:
-        """Wait for a message, through a new future. Return None at a close, or after `take_back`."""
+        """Wait for a message on `arrival`, which must be a new future. Return None at a close, or after `take_back`."""
         self._idle.append(arrival)
         self.replenish()
         try:
@@ -178,11 +182,15 @@ class Distributor:
         return arrival in self._idle
 
     def poll(self) -> Procedure[Delivery | None]:
-        """Return a message, asking the broker for at most one. Return None if there is none, or it must wait."""
+        """Ask the broker for at most one message. Return None if there is none, or if it must wait for its group."""
         return self._drain_alone(self._poll())
 
     def _drain_alone(self, steps: Procedure[_T]) -> Procedure[_T]:
-        """Run one drain at a time. The end of one grants credit, whose messages would pass those of the other."""
+        """Run `steps` once no other drain is under way.
+
+        The end of a drain grants credit. During a second drain, that credit could bring messages which would overtake
+        the messages of the second drain.
+        """
         while self._draining is not None:
             yield self._draining, None
         draining = self._draining = StepFuture()
@@ -208,16 +216,17 @@ class Distributor:
         self._grant_credit()
 
     def acknowledge(self, deliveries: Sequence[Delivery]) -> None:
-        """Accept deliveries, unless that has been done, and finish them."""
+        """Accept the deliveries that are still held, and finish them all."""
         for delivery in deliveries:
             if self._held.holds(delivery):
                 self._consumer.session.deliveries.settle(delivery, ACCEPTED)
         self.finish(deliveries)
 
     def finish(self, deliveries: Iterable[Delivery]) -> bool:
-        """Forget deliveries that are no longer held, and let their groups go on. Return whether that may write."""
+        """Forget deliveries that are no longer held, and let their groups go on. Return whether to flush."""
         for delivery in deliveries:
             self._finish(delivery)
+        # An idle receiver can go on if a group has become ready, or if a finished redelivery has made room for another.
         if has_news := bool(self._idle and (self._ready or self._latest is not None)):
             self.replenish()
         self._release_unneeded()
@@ -230,7 +239,10 @@ class Distributor:
         self._release_unneeded()
 
     def take_back(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
-        """Run `steps` with `given_back` and the waiting messages unread again. End the waits of the idle receivers."""
+        """Make `given_back` and the waiting messages unread again, and run `steps`, which release or reorder them.
+
+        The idle receivers then get None, so that each checks again whether it may receive.
+        """
         return self._drain_alone(self._take_back(given_back, steps))
 
     def _take_back(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
@@ -261,9 +273,10 @@ class Distributor:
         return waiting
 
     def _on_wake_up(self, waiter: Future[None]) -> None:
+        """React to a delivery or a close, while receivers are idle."""
         if self.is_closed:
             self.replenish()
-        else:  # Further deliveries may have used credit without being in the buffer yet.
+        else:  # Replenish later: further deliveries may have used credit without being in the buffer yet.
             self._consumer.session.connection.needs_credit.add(self)
 
     def replenish(self) -> None:
@@ -278,6 +291,7 @@ class Distributor:
         self._grant_credit()
 
     def _take(self) -> Delivery | None:
+        """Return the next delivery to hand out. Handed-back deliveries go first, then ready groups, then arrivals."""
         if self.is_closed or self._exclusive is not None or self._is_taking_back:
             return None
         if self._handed_back:
@@ -288,9 +302,9 @@ class Distributor:
             waited = self._groups[group].popleft()
             self._waiting_count -= 1
             self._group_of[waited] = group
-            if not self._held.holds(waited):  # The broker has taken it back.
+            if not self._held.holds(waited):  # The broker has taken the message back while it waited.
                 consumer.session.deliveries.settle(waited, RELEASED)
-            elif consumer.session.deliveries.decode_or_discard(consumer, waited):  # It may have expired meanwhile.
+            elif consumer.session.deliveries.decode_or_discard(consumer, waited):  # Unless it has expired.
                 return self._hand_out(waited)
             else:
                 consumer.unsettled -= 1
@@ -301,7 +315,7 @@ class Distributor:
         return None
 
     def _admit(self, delivery: Delivery) -> bool:
-        """Take over a delivery that the consumer has just returned. Return False if it must wait for its group."""
+        """Take over a delivery that the consumer has just received. Return False if it must wait for its group."""
         self._held.received.pop()
         self._budget.record(len(delivery.payload))
         message = delivery.context
@@ -324,7 +338,9 @@ class Distributor:
     def _hand_out(self, delivery: Delivery) -> Delivery:
         if delivery in self._redeliveries and self._redeliveries[delivery].is_exclusive:
             self._exclusive = delivery
-            self._latest = self._redeliveries[delivery]  # Those that have arrived since are about to be taken back.
+            # The messages that have arrived since are about to be taken back, so this message counts as the latest
+            # again.
+            self._latest = self._redeliveries[delivery]
         return delivery
 
     def _finish(self, delivery: Delivery) -> None:
@@ -353,7 +369,8 @@ class Distributor:
     def _grant_credit(self) -> None:
         consumer = self._consumer
         link = self._link
-        # The window is at most this large, so most calls need not compute it.
+        # The window is at most this large. While more than three quarters of that is granted or buffered, skip the
+        # rest.
         largest = len(self._idle) + self.prefetch
         if link is None or link.credit + len(consumer.buffer) > largest - (largest >> 2):
             return
@@ -362,8 +379,8 @@ class Distributor:
         prefetch = consumer.redelivery.limit_prefetch(min(self.prefetch, self._budget.max_messages), False)
         window = self._limit_window(len(self._idle) + min(prefetch, self._room()))
         if self._latest is not None and self._latest.is_exclusive:
-            window = min(window, len(self._idle), 1)  # The next one must arrive alone, and be inspected at once.
+            window = min(window, len(self._idle), 1)  # The next message must arrive alone, for its inspection.
         free = window - link.credit - len(consumer.buffer)
-        if free > 0 and free >= window >> 2:  # This keeps flow frames rare.
+        if free > 0 and free >= window >> 2:  # Grant at least a quarter of the window, to keep flow frames rare.
             consumer.set_prefetch(0)  # After an empty poll, the consumer would otherwise release what arrives.
             link.flow(window - len(consumer.buffer))

@@ -1,8 +1,11 @@
 """The session on which all units of a worker send outside a transaction.
 
-Brokers limit the sessions of a connection, RabbitMQ to 64. Each destination has its own lock, so a blocked one
-holds up no other. RabbitMQ ends a session that uses a forbidden destination, which would leave the other units' sends
-in doubt. The first send to each destination therefore uses a spare session, as does one whose session has ended.
+Brokers limit the sessions of a connection, RabbitMQ to 64. So the units use one *common* session. Each destination has
+its own lock, so that a blocked destination holds up no other.
+
+RabbitMQ ends a session that uses a forbidden destination, which would leave the other units' sends in doubt. The first
+send to each destination is therefore a *trial* on a spare session. A send whose session has ended is repeated on a
+spare session too.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ class _ProducerSlot:
         self.producer: MessageProducer | None = None
         self.lock = Lock()
         self.is_permitted = False
-        """Whether a send to it has left its session alive."""
+        """Whether a trial send to the destination has left its session open."""
 
 
 class NonTransactedSender:
@@ -48,12 +51,12 @@ class NonTransactedSender:
         self._targets: dict[Destination, _ProducerSlot] = {}
 
     def limit_spare_sessions(self, free: int) -> None:
-        """Keep the spare sessions from taking those that listeners need. Call this before the first send."""
+        """Allow at most ``free`` spare sessions, so that listeners get theirs. Call this before the first send."""
         self.has_spare_sessions = free > 0
         self.spare_sessions = SessionPool(self._connection, min(max(free, 1), _SPARE_SESSIONS))
 
     async def open(self) -> Session:
-        """Return the shared session, or a new one if that has ended."""
+        """Return the common session. Create it first if there is none, or if it has ended."""
         if not await self._opening.acquire(self._connection.settings.timeout):
             raise OperationTimeoutError("the broker has not begun a session for the worker's sends")
         try:
@@ -74,7 +77,7 @@ class NonTransactedSender:
             if not await target.lock.acquire(self._timeout):
                 raise OperationTimeoutError(f"earlier sends to {destination} are blocked; nothing was sent")
             try:
-                if self._targets.get(destination) is not target:  # it was evicted meanwhile
+                if self._targets.get(destination) is not target:  # the slot was evicted during the wait for its lock
                     continue
                 producer = target.producer
                 if producer is None or producer.is_closed:
@@ -95,11 +98,14 @@ class NonTransactedSender:
         return target.producer
 
     async def _try_on_spare_session(self, target: _ProducerSlot, send: OutgoingMessage) -> Future[Any] | None:
-        """Make a send on a spare session, and return its outcome. Return None if the shared session must do."""
-        # The spare sessions would slow down a worker that keeps meeting new destinations.
+        """Make a trial send on a spare session, and return its outcome. Return None if no trial can be made."""
+        # Trials would slow down a worker that keeps meeting new destinations, such as the temporary queues of
+        # requesters.
         if send.destination.is_temporary or len(self._targets) > _MAX_PRODUCERS or not self.has_spare_sessions:
             return None
-        try:  # a trial is brief, so a spare session that stays in use is waiting for a blocked destination
+        # Wait only briefly. A trial is short, so a spare session that stays in use is waiting for a blocked
+        # destination.
+        try:
             spare = await self.spare_sessions.acquire(min(self._timeout, 2 * _TRIAL_SECONDS))
         except (OperationTimeoutError, ResourceAllocationError):
             return None

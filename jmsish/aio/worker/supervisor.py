@@ -27,7 +27,7 @@ _log = logging.getLogger("jmsish.app")
 
 _STOP_REPORT_SECONDS = 10.0
 
-# Set inside handlers, where stop() must not wait for the handlers.
+# Set in the tasks that run handlers and observers. A stop() that is called there must not wait for itself.
 _current_supervisor: ContextVar[object] = ContextVar("jmsish_supervisor", default=None)
 
 
@@ -78,7 +78,7 @@ class UnitSupervisor:
         dispatcher = subscriber.dispatcher
         unit_class = Unit if dispatcher.flow.list_size is None else ListUnit
         self.units += [unit_class(self, subscriber, index, self._troubles[dispatcher]) for index in range(units)]
-        if not subscriber.source.is_private:  # its first message may have killed the previous process
+        if not subscriber.source.is_private:  # the source's first message may have killed the previous process
             self.isolation.doubt(subscriber)
 
     @property
@@ -106,8 +106,9 @@ class UnitSupervisor:
                 yield f"{job.listener.name} holds {job}, which waits for {awaited}"
 
     def read_idle(self) -> Idle | None:
-        """Return until when the worker has nothing to do, or None if it has. With asyncio, call this on the loop."""
-        # A unit can wake one that has been read already, so only two equal readings show that all were idle at once.
+        """Return until when the worker is idle, or None if it is busy. With asyncio, call this on the loop."""
+        # A unit can wake another unit that has already been read. Only two equal readings show that all units were idle
+        # at the same moment.
         first, second = ([unit.read_idle() for unit in self.units if not unit.is_surplus] for _ in range(2))
         is_busy = self.stopping.is_set() or not all(task.done() for task in self._background)
         if is_busy or None in first or first != second or has_output(self.connection):
@@ -122,21 +123,28 @@ class UnitSupervisor:
     # For the units
 
     def add_retry_unit(self, previous: Unit) -> None:
-        """Start another unit for a retry queue. These come on demand, since each may cost a thread and a session."""
+        """Start another unit for a retry queue. These start on demand, since each may cost a thread and a session."""
         subscriber = previous.subscriber
         unit = Unit(self, subscriber, previous.index + 1, self._troubles[subscriber.dispatcher])
-        unit.reporter.resume()  # the listener works meanwhile, so its connecting is no problem
-        with suppress(RuntimeError):  # without a thread, the retries share the units that they have
+        unit.reporter.resume()  # the other units keep working, so the health must not report "connecting"
+        with suppress(RuntimeError):  # the process is out of threads, so the existing units must do
             self._start(unit)
             self.units.append(unit)
 
     def _count_sessions(self, client: Client) -> int:
-        """Return how many sessions the units may use. One stays free for replies and other sends."""
+        """Return how many sessions the units may use.
+
+        One session stays free for replies and other sends. Declarations and durable subscriptions need another.
+        """
         needs_control_session = client.declares or any(each.source.durable for each in self._subscribers)
         return client.session_limit - (2 if needs_control_session else 1)
 
     def _rank_units(self, client: Client) -> dict[tuple[Subscriber, int], int]:
-        """Number the units that need a session in the order in which they get it: one for each source, then in turn."""
+        """Number the units that need a session, in the order in which they get their sessions.
+
+        The first unit of every source comes first. The other units of the sources follow in turn, and those of retry
+        queues come last.
+        """
         if client.shares_commits not in self._ranks:
             units = [
                 (each, index)
@@ -153,7 +161,7 @@ class UnitSupervisor:
         return unit.index == 0 or rank is None or rank < self._count_sessions(client)
 
     def check_sessions(self, client: Client, transacted: bool) -> None:
-        """Refuse to start if a listener would have no session, and warn if units would."""
+        """Refuse to start if a listener would have no session, and warn if only some of its units would have none."""
         if self._has_checked_sessions:
             return
         available = self._count_sessions(client)
@@ -171,7 +179,7 @@ class UnitSupervisor:
         self._has_checked_sessions = True
 
     def check_retry_queue(self, subscriber: Subscriber, client: Client) -> None:
-        """Look for retries that no listener reads. Use the background, since a broker in alarm does not answer."""
+        """Look for retries that no listener reads. Do so in the background, since a broker in alarm does not answer."""
         dispatcher = subscriber.dispatcher
         is_unread = dispatcher.source.subscription is not None and dispatcher.retry_queue is None
         # Unless the client declares queues, the look-up takes a session of its own.
@@ -226,7 +234,8 @@ class UnitSupervisor:
 
     async def _join(self) -> None:
         report_at = monotonic()
-        for task in self._tasks:  # a unit that is still running may add another
+        # A running unit may still append a retry unit to this list. Keep watching meanwhile, since handlers still run.
+        for task in self._tasks:
             await task.join(SLOW_HANDLER_SECONDS)
             while not task.done():
                 if monotonic() >= report_at and any(unit.state().jobs for unit in self.units):
@@ -241,6 +250,7 @@ class UnitSupervisor:
                 listener.unrouted.report(is_final)
 
     def _watch(self) -> None:
+        """Report dropped sends, help starved units, check the running calls, and start early commits."""
         self._report_unrouted()
         starved = {unit.subscriber for unit in self.units if unit.check_starved()}
         for unit in self.units:
@@ -259,7 +269,9 @@ class UnitSupervisor:
     async def _run_unit(self, unit: Unit) -> None:
         _current_supervisor.set(self)
         try:
-            await self._have_started.wait()  # starting a thread takes far longer beside others that are at work
+            # Wait until all units have their threads. Starting a thread takes far longer while other threads are at
+            # work.
+            await self._have_started.wait()
             await unit.run()
         except BaseException as error:
             self._fail(error)

@@ -16,7 +16,7 @@ class TaskPool(Generic[_Item]):
     """Calls a function for each item, in order of submission. A slow call holds up no other while the pool has room.
 
     A task that leaves items behind wakes further tasks before it makes its call, twice as many each time. Quick calls
-    therefore cost one extra wake-up for a whole submission, and slow ones soon have a task each.
+    therefore cost one extra wake-up for a whole submission, and slow calls soon have a task each.
 
     Args:
         function: Must not raise.
@@ -51,12 +51,13 @@ class TaskPool(Generic[_Item]):
             self._waking += len(idle)
         for wakeup in idle:
             wakeup.set()
-        for task in self._tasks:  # a task that is still running may add another
+        for task in self._tasks:  # a running task may still append to this list
             await task.join()
 
     def _wake_tasks(self) -> None:
         with self._lock:
             busy = self._count - len(self._idle)
+            # Double the number of busy tasks, within the size. A task that is still waking will do so itself.
             wanted = 0 if self._waking else min(len(self._items), max(busy, 1), self._size - busy)
             # The task that has worked last goes first, so that light traffic stays with few tasks.
             woken = [self._idle.pop() for _ in range(min(wanted, len(self._idle)))]

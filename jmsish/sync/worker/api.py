@@ -115,7 +115,7 @@ class Worker(Listeners):
         source.check_client_id(self._client_id)
 
     def _add(self, items: list[Any], item: Any) -> None:
-        """Add an item, and report a conflict where it arises instead of at the start."""
+        """Add a listener, a set, middleware or an observer. Report a conflict now, instead of at the start."""
         self._check_stopped("add a listener, middleware or observer")
         items.append(item)
         try:
@@ -130,12 +130,16 @@ class Worker(Listeners):
             raise
 
     def _check_new(self, listeners: list[Registration]) -> None:
-        """Check new listeners against the first with each of their keys. Checking all would take quadratic time."""
+        """Check new listeners against the first few that have the same conflict keys.
+
+        Checking against all listeners would take quadratic time.
+        """
         keyed = [(key, listener) for listener in listeners for key in listener[0].list_conflict_keys()]
         related = dict.fromkeys(each for key, _ in keyed for each in self._first_listeners.get(key, ()))
         self._combine((settings.inside(self._middleware), handler) for settings, handler in [*related, *listeners])
         for key, listener in keyed:
-            # Keep two: without a type they can share a source, but a third with a type makes them conflict.
+            # Keep two listeners for each key. Two without a type can share a source, but conflict once a third has a
+            # type.
             if len(first := self._first_listeners.setdefault(key, [])) < 2:
                 first.append(listener)
 
@@ -146,7 +150,7 @@ class Worker(Listeners):
                 yield settings.inside(self._middleware), handler
 
     def _create_dispatchers(self) -> list[Dispatcher]:
-        # Selected after grouping, so that a listener's name and inbox keys do not depend on the selection.
+        # Apply ``--only`` after grouping, so that a listener's name and inbox keys do not depend on the selection.
         dispatchers = self._combine(self._all_listeners())
         return [
             dispatcher
@@ -184,6 +188,7 @@ class Worker(Listeners):
         problem = next(filter(None, (state.problem for state in states)), None if connected else "reconnecting")
         if supervisor is None or supervisor.stopping.is_set():
             problem = "not running"
+        has_failed = supervisor is not None and supervisor.has_failed
         return WorkerHealth(
             healthy=problem is None,
             connected=connected,
@@ -192,7 +197,7 @@ class Worker(Listeners):
             failures=sum(each.failures for each in listeners),
             dead_lettered=sum(each.dead_lettered for each in listeners),
             problem=problem,
-            alive=not (supervisor is not None and supervisor.has_failed or any(state.is_overdue for state in states)),
+            alive=not (has_failed or any(state.is_overdue for state in states)),
             retried=sum(each.retried for each in listeners),
             paused=sum(each.paused for each in listeners),
             listeners=listeners,

@@ -31,7 +31,7 @@ _ALL_MODES = tuple(DeliveryMode)
 
 
 class Client:
-    """An open connection, and the traits of its present broker."""
+    """An open connection, and the traits of the broker to which it is connected at present."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -50,19 +50,21 @@ class Client:
         """The seconds for which the process can stand still without missing a heartbeat."""
 
     def declare(self, request: Callable[[Declarer], Procedure[_T]]) -> _T | None:
-        """Make a request if the ``declare`` option applies."""
+        """Make a request to declare or find queues, if the ``declare`` option applies. Otherwise return None."""
         return self.run(declare(self.core, request))
 
     def abandon_send(self, outcome: Future[Any]) -> None:
         self.connection._driver.call(self.core.abandon_send, outcome)
 
     def create_unguarded_session(self) -> Session:
+        """Create a session that several units may use at once, each through a producer of its own."""
         session = self.connection.create_session()
         remove_guard(session)
         return session
 
 
 def remove_guard(session: Session) -> None:
+    """Turn off the check that only one caller uses the session at a time."""
     session._exclusive = _NoGuard()
 
 
@@ -78,13 +80,13 @@ def start_send(producer: MessageProducer, send: OutgoingMessage, is_confirmed: b
     try:
         producer.send(send.content, **send.options)
     except Exception:
-        if not outcomes:  # a send whose write timed out is still on its way, and has an outcome to wait for
+        if not outcomes:  # after a write timeout, the send is still on its way and its outcome will come
             raise
     return outcomes[0] if outcomes else None
 
 
 class _NoGuard(SessionGuard):
-    """For a session whose users share no producer and no transaction. The driver guards the rest."""
+    """Allows concurrent use of a session whose users have no producer and no transaction in common."""
 
     def __enter__(self) -> None:
         pass
@@ -94,6 +96,7 @@ class _NoGuard(SessionGuard):
 
 
 def awaits_outcome(producer: MessageProducer | None) -> bool:
+    """Return whether a producer has sends that are not written or not confirmed yet."""
     if producer is None or (link := producer._core.link) is None:
         return False
     return bool(link.unsent or producer._session._driver.call(producer._core._unsettled_sends))
@@ -121,7 +124,7 @@ def read_link_name(consumer: MessageConsumer) -> str | None:
 
 
 def close_session(session: Session, waits: bool = True) -> bool:
-    """Return False if the broker did not respond in time."""
+    """Close a session, and ignore errors. Return False if the broker did not respond in time."""
     deadline = Deadline.for_close(session._core.connection) if waits else Deadline(session._core.connection, 0.0)
     with suppress(JMSError):
         session._close(deadline, callback_deadline=deadline)
@@ -140,6 +143,6 @@ def has_output(managed: ManagedConnection) -> bool:
 
 
 def may_use_broker(managed: ManagedConnection, container_id: str) -> bool:
-    """Return whether the broker with this container ID was the last to be reached, or none has been."""
+    """Return whether the last broker that was reached has this container ID, or no broker has been reached yet."""
     remote = None if managed._connection is None else managed._connection._core.remote
     return remote is None or remote.container_id == container_id

@@ -1,8 +1,9 @@
 # Generated from jmsish/aio/worker/receiver.py by python -m tests.support.generate_sync. Do not edit.
-"""Where a unit gets its messages.
+"""Where a unit gets its messages, and how it accepts or returns them.
 
-With transactions, each unit has a session and a consumer of its own. Without them, nothing ties a message to a session,
-so the units of a listener share one consumer (see ``jmsish.client.shared_consumer``), as they do for a shared commit.
+With transactions, each unit has a session and a consumer of its own, and uses a ``Receiver``. Without transactions,
+nothing ties a message to a session, so the units of a listener have one consumer between them. Its ``Distributor``
+hands out the messages, and each unit uses a ``DistributedReceiver``. A shared commit uses a distributor too.
 """
 
 from __future__ import annotations
@@ -31,15 +32,22 @@ from jmsish.sync.worker.client import close_session
 
 
 class Abandoned(Exception):
-    """The messages in hand go back to the broker, because the worker is stopping or the consumer has failed."""
+    """Ends a unit's subscription at a stop, or after its consumer has failed. The messages in hand go back."""
 
 
 class Unconfirmed(Exception):
-    """A send of the transaction has failed, or has no outcome yet."""
+    """The commit was not attempted, because a send of the transaction has failed or has no outcome yet."""
 
 
 class Receiver:
-    """A consumer and its session, which one unit has to itself."""
+    """A consumer and its session, which one unit has to itself.
+
+    Args:
+        session: The session.
+        consumer: The consumer, which starts without prefetch.
+        held: Keeps the received messages unsettled until the unit accepts them.
+        returned: The rules for messages that have gone back to a quorum queue.
+    """
 
     def __init__(
         self, session: Session, consumer: MessageConsumer, held: HeldDeliveries, returned: ReturnedMessages
@@ -57,14 +65,15 @@ class Receiver:
 
     @staticmethod
     def create(session: Session, consumer: MessageConsumer, dispatcher: Dispatcher) -> Receiver:
-        consumer.include_unreadable = True
-        # A consumer that a failover restored would take messages, or a single active consumer's place, for no unit.
+        consumer.include_unreadable = True  # so that the worker can dead-letter a malformed message
+        # After a lost connection, the unit subscribes again by itself. If a failover restored this consumer too, it
+        # would take messages, or the place of a single active consumer, that no unit reads.
         session._core.ends_with_connection = True
         returned = ReturnedMessages(consumer._core, dispatcher)
         return Receiver(session, consumer, HeldDeliveries(consumer._core, returned.on_loss), returned)
 
     def pass_on_position(self, session: Session) -> None:
-        """Have a session's consumer resume where this one has ended, if it has read a RabbitMQ stream."""
+        """If this consumer has read a RabbitMQ stream, have the new session's consumer resume at the same position."""
         if (position := self._core.resume_point) is not None:
             session._core.resume_points[self._core.destination] = position
 
@@ -72,11 +81,11 @@ class Receiver:
         return Distributor(self._core, self.held, extra_waiting, inspect)
 
     def join(self, distributor: Distributor) -> bool:
-        """Add a unit to the shared consumer, unless that has closed."""
+        """Add a unit to the distributor. Return False if the distributor has closed."""
         return self._driver.call(distributor.join)
 
     def receive(self) -> tuple[Message, Delivery] | None:
-        """Wait for a message. Only a shared consumer returns None, when another unit has taken its messages back.
+        """Wait for a message. Only a ``DistributedReceiver`` returns None, after another unit's ``take_back``.
 
         Raises:
             Abandoned: ``interrupt`` has been called, or the consumer has closed.
@@ -86,7 +95,7 @@ class Receiver:
         return message, self.held.received.popleft()
 
     def poll(self) -> tuple[Message, Delivery] | None:
-        """Return the next message, or None if the broker has none."""
+        """Ask the broker for the next message, and return None if the broker has none."""
         message = self.consumer.receive_no_wait()
         return None if message is None else (message, self.held.received.popleft())
 
@@ -95,7 +104,7 @@ class Receiver:
         return self.poll() if self._core.buffer else None
 
     def receive_last(self) -> tuple[Message, Delivery] | None:
-        """Stop receiving, and return a message that has been asked for and must not go back, or None."""
+        """Stop receiving. Return a message that was already asked for and must not go back, or None."""
         started = time_ns()
         self.interrupt()
         return self._read(self._driver.run(self.returned.receive_last()), started)
@@ -115,7 +124,7 @@ class Receiver:
         self._driver.flush()
 
     def call_on_arrival(self, callback: Callable[[], None] | None) -> None:
-        """Call a function as soon as there is an unread message, or cancel that. It must not use the connection."""
+        """Call ``callback`` once there is an unread message. None cancels. The callback must not use the connection."""
         self._driver.call(self.held.call_on_arrival, callback)
 
     def discard_if_expired(self, delivery: Delivery) -> bool:
@@ -133,6 +142,7 @@ class Receiver:
         return self.returned.applies or counts_stops
 
     def _read(self, delivery: Delivery | None, started: int) -> tuple[Message, Delivery] | None:
+        """Decode a delivery, and trace its receive. ``started`` is when the receive began, from ``time_ns``."""
         if delivery is None:
             return None
         message = self.session._to_message(delivery)
@@ -141,7 +151,7 @@ class Receiver:
         return message, delivery
 
     def reclaim(self, delivery: Delivery) -> Job | None:
-        """Return the job of a received message, if a unit has worked on this delivery before."""
+        """Return the existing job of a delivery that a shared commit has handed back, or None."""
         return None
 
     @property
@@ -150,7 +160,7 @@ class Receiver:
 
     @property
     def reads_ahead(self) -> bool:
-        """Whether unread messages have arrived or may arrive. Lowering the prefetch does not take them back."""
+        """Whether unread messages have arrived or may still arrive. Lowering the prefetch does not withdraw credit."""
         return bool(self.prefetch) or self._core.may_hold_unread
 
     def set_prefetch(self, prefetch: int) -> None:
@@ -162,36 +172,48 @@ class Receiver:
         return GroupReadAhead(self._core)
 
     def make_room(self, read_ahead: GroupReadAhead, is_allowed: Callable[[], bool]) -> None:
-        """Ask for a message from another thread. The unit cannot return messages while ``is_allowed`` is asked."""
+        """From another task, ask for one more message if ``is_allowed``.
+
+        The check and the request are one call of the driver, so the unit cannot return its unread messages in between.
+        """
         self._driver.call(lambda: read_ahead.make_room() if is_allowed() else None)
         self._driver.flush_soon()
 
     def fetch_returned(self, delivery: Delivery) -> None:
-        """Make a message unread again, and fetch the other returned ones. One of those may belong before it."""
+        """Make a message unread again, and fetch the other returned messages, some of which may belong before it."""
         self._take_back([delivery], self.returned.fetch())
 
     def stop_prefetching(self) -> None:
-        """Take no message unasked, and let other consumers have the unread ones where that is possible."""
+        """Stop reading ahead, and release the unread messages to other consumers where that is possible."""
         self.set_prefetch(0)
-        # On a quorum queue, one that ``fetch_returned`` has made unread again would go behind its successors.
+        # Release nothing on a quorum queue. The buffer may hold a message that ``fetch_returned`` has made unread
+        # again, and a release would put that message behind its successors.
         if self.reads_ahead and not self.returned.applies:
             self._driver.run(self._release_unread())
         self._driver.flush()
 
     def return_unread(self, suspect: Delivery, is_kept: bool) -> None:
-        """Give back what a suspect's crash would count against, unless order needs it, and the suspect unless kept.
+        """Release the unread messages, so that a suspect's crash does not count against them.
+
+        Returned messages that were fetched for the sake of a group's order stay, as long as the suspect must keep its
+        place among them.
+
+        Args:
+            suspect: The suspect's delivery.
+            is_kept: Whether the unit keeps the suspect. Otherwise the suspect is released too.
 
         Raises:
-            Abandoned: The broker takes unread messages back only with the consumer, so the suspect goes back too.
+            Abandoned: The broker takes unread messages back only at a close, which returns the suspect too.
         """
         self.set_prefetch(0)
         self.returned.are_held &= self.returned.must_keep(suspect)
         self._take_back([] if is_kept else [suspect], self._release_unread())
-        self._driver.flush()  # before a handler can kill the process
+        self._driver.flush()  # write the releases before the suspect's handler can kill the process
         if self._core.buffer and self._core.keeps_unread and not self.returned.are_held:
             raise Abandoned
 
     def _take_back(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
+        """Make received messages unread again, and run ``steps``, which release or reorder the unread messages."""
         self._driver.call(self.held.mark_unread, deliveries)
         self._driver.run(steps)
 
@@ -206,7 +228,7 @@ class Receiver:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the consumer has failed, or other units have left it and wait for this one to do so."""
+        """Whether the consumer has failed, or its distributor has closed. The unit must then leave."""
         return self._core.failure is not None
 
     @property
@@ -225,31 +247,35 @@ class Receiver:
         return self._core.session.has_oversized_send
 
     def read_awaited_arrival(self) -> object:
-        """Return the future for which ``receive`` waits, or None if it has something to do."""
+        """Return the future for which ``receive`` waits, or None if ``receive`` is not waiting."""
         return self._driver.call(lambda: self._core.waiter)
 
     def commit(
         self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], confirm_seconds: float
     ) -> bool:
-        """Accept messages in the transaction, and commit it. Return False, and do neither, if that cannot succeed.
+        """Accept messages in the transaction, and commit.
+
+        Return False, and do neither, if the messages are no longer held or the transaction has already failed.
 
         Args:
             deliveries: The messages.
             requests_next: Whether to ask for one more message in the same write.
             sends: The outcomes of the sends that the caller has not checked yet.
-            confirm_seconds: Seconds to wait for those.
+            confirm_seconds: How long to wait for those outcomes.
 
         Raises:
             Unconfirmed: The caller must check those outcomes itself. Nothing has been done.
+            TransactionRolledBackError: The commit has failed. The messages are held again, unless the broker has taken
+                them back.
         """
         try:
             if not self.is_traced:
                 steps = self._commit(deliveries, requests_next, sends, self._driver.time() + confirm_seconds)
                 return self._driver.run(steps, delegates=bool(sends) and not sends[-1].done())
-            if sends:
+            if sends:  # a traced commit goes through the public API, so the caller must wait for the outcomes
                 raise Unconfirmed
             if is_accepted := self._driver.call(self._accept, deliveries, requests_next):
-                self.session.commit()  # this adds the span
+                self.session.commit()  # the public method adds the span
             return is_accepted
         except TransactionRolledBackError:
             self._driver.call(self.held.restore, deliveries)
@@ -258,7 +284,8 @@ class Receiver:
     def _commit(
         self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], deadline: float
     ) -> Procedure[bool]:
-        for send in reversed(sends):  # the last outcome usually arrives last, so there is one wait
+        """Wait for the sends, accept the messages and commit, as one procedure of the driver."""
+        for send in reversed(sends):  # the last send is usually confirmed last, so only its outcome needs a wait
             try:
                 outcome = send.result() if send.done() else (yield send, deadline)
             except JMSError:
@@ -272,11 +299,12 @@ class Receiver:
     def _accept(self, deliveries: Sequence[Delivery], requests_next: bool) -> bool:
         if requests_next:
             self._core.set_prefetch(1)
-            self._core.set_prefetch(0)  # lowering the prefetch leaves the credit that has been granted
+            self._core.set_prefetch(0)  # the credit for one message has been granted, and stays
             self.prefetch = 0
         return self.held.accept(deliveries)
 
     def replace_transaction(self) -> None:
+        """Roll back a transaction that cannot commit, and wait until the session has a new transaction."""
         self.session.rollback()
         self._driver.run(self._core.session.wait_for_transaction())
 
@@ -284,7 +312,7 @@ class Receiver:
         """Acknowledge messages outside a transaction. Return False if they have gone back to the broker."""
         if not self._driver.call(self.held.accept, [job.delivery for job in jobs]):
             return False
-        jobs[-1].message.acknowledge()
+        jobs[-1].message.acknowledge()  # in CLIENT mode, this acknowledges all accepted messages
         return True
 
     def leave_locked(self, delivery: Delivery) -> None:
@@ -299,7 +327,7 @@ class Receiver:
 
 
 class DistributedReceiver(Receiver):
-    """One unit's use of a shared consumer. Its ``prefetch`` is this unit's part of the whole."""
+    """One unit's use of a distributor. ``prefetch`` is this unit's part of the distributor's prefetch."""
 
     def __init__(self, owner: Receiver, distributor: Distributor) -> None:
         super().__init__(owner.session, owner.consumer, owner.held, owner.returned)
@@ -319,6 +347,7 @@ class DistributedReceiver(Receiver):
         return self._read(delivery, started)
 
     def receive_now(self, started: int) -> tuple[Message, Delivery] | None:
+        """Return a message that has already arrived and need not wait for its group, or None."""
         if not self._distributor.has_backlog or (delivery := self._driver.call(self._distributor.receive_now)) is None:
             return None
         if self._core.session.connection.output_size:  # with threads, even an empty flush costs system calls
@@ -344,7 +373,7 @@ class DistributedReceiver(Receiver):
             self.prefetch = prefetch
 
     def stop_prefetching(self) -> None:
-        self.set_prefetch(0)  # the unread messages are not this unit's
+        self.set_prefetch(0)  # release nothing: the unread messages belong to all units
 
     def _take_back(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
         self._driver.run(self._distributor.take_back(deliveries, steps))
@@ -365,7 +394,7 @@ class DistributedReceiver(Receiver):
             return False
         if self.is_traced and self._driver.call(self.held.accept, deliveries):
             for job in jobs:
-                job.message.acknowledge()  # this adds the span
+                job.message.acknowledge()  # the public method adds the span
         self._driver.call(self._distributor.acknowledge, deliveries)
         self._driver.flush_soon()
         return True
@@ -388,18 +417,22 @@ class DistributedReceiver(Receiver):
         self._driver.flush_soon()
 
     def release_early(self) -> None:
-        """Stop receiving, and give back the messages that no unit will handle, now and as more become known."""
-        with suppress(JMSError):  # the last unit's close then returns them
+        """Stop receiving, and release each message as soon as it is clear that no unit will handle it."""
+        with suppress(JMSError):  # after a failure, the last unit's close returns the messages
             self._driver.run(self._distributor.release_early())
             self._driver.flush()
 
     def forget_taken_back(self, deliveries: Sequence[Delivery]) -> None:
-        """Return the unread and waiting messages, which must not pass those that the broker has taken back."""
+        """Forget messages that the broker has taken back, and release the unread and waiting messages.
+
+        Those would otherwise be handled before the redeliveries, out of order.
+        """
         self._take_back(deliveries, self._release_unread())
 
     def close(self, unfinished: Sequence[Delivery]) -> bool:
+        """Leave the distributor. The last unit to leave closes the consumer, and releases what all units have left."""
         is_last = self._driver.call(self._distributor.leave, unfinished)
-        self._driver.flush()  # the last acknowledgements
+        self._driver.flush()  # write this unit's last acknowledgements
         return not is_last or self._close_consumer()
 
     def _close_consumer(self) -> bool:

@@ -1,8 +1,16 @@
 # Generated from jmsish/aio/worker/shared_transaction.py by python -m tests.support.generate_sync. Do not edit.
-"""Sends and commits what the units of a listener have finished, as ``jmsish.app.commit_queue`` decides.
+"""Sends and commits the jobs that the units of a listener have finished, as ``jmsish.app.commit_queue`` decides.
 
-One task owns the transaction. Replies and observers follow a commit in other tasks, so that they do not delay the next
-one. A message's group goes on only after that.
+One task owns the transaction, and repeats these steps:
+
+1. Take the next batch of tickets from the ``CommitQueue``.
+2. Start the sends of each ticket, except those whose destination is full.
+3. If the broker accepts every send, accept the messages and commit. Otherwise roll back. The messages are only held so
+   far, so the rollback discards just the sends, and the queue arranges their repeat in smaller batches.
+4. Hand a job back to the units if it has failed alone, or has waited too long for a full destination.
+
+Replies and observers follow a commit in a ``TaskPool``, so that they do not delay the next commit. The next message of
+a group is handed out only after the reply and the observers of its predecessor.
 """
 
 from __future__ import annotations
@@ -41,17 +49,18 @@ _MAX_PRODUCERS = 1024
 
 
 class HandOver(Ticket):
-    """A ticket, and how it reaches its unit again."""
+    """A ticket, with what the committing task needs in order to finish the job and to answer its unit."""
 
     variables: Context | None = None
-    """The context variables for its sends, if they are traced."""
+    """The context variables in which to make the job's sends, if sends are traced."""
     has_follow_up = False
     """Whether ``finish`` sends a reply or calls an observer."""
     done: Event | None = None
-    """Present if the unit waits."""
+    """Present if the unit waits. Set when the ticket is released or, unless ``is_careful``, when there is room."""
     is_careful = False
-    """Whether it waits for the outcome, and takes the message back if it fails. Otherwise it waits only for room."""
+    """Whether the unit waits for the commit, and takes the job back after a failure."""
     error: Exception | None = None
+    """Why the job was handed back."""
 
     def __init__(self, job: Job, finish: Callable[[Job], None]) -> None:
         self.job = job
@@ -67,7 +76,7 @@ class SharedTransaction:
 
     Args:
         client: The connection.
-        receiver: The consumer, for which this does not count as a unit.
+        receiver: The units' consumer. This receiver has not joined the distributor, so it does not keep that open.
         dispatcher: The listeners.
         timeout: Seconds after which a send counts as blocked.
     """
@@ -77,12 +86,12 @@ class SharedTransaction:
         assert receiver.transaction is not None
         self.queue: CommitQueue[HandOver] = CommitQueue(concurrency, timeout)
         self.handed_back: dict[Delivery, Job] = {}
-        """The messages that have failed, and wait for any unit to resolve them."""
+        """The jobs that have failed, and wait for any unit to resolve them."""
         self.answered = Event()
-        """Clear while a commit is under way, whose refusal could bring its messages back before that is recorded."""
+        """Clear while a commit is under way. A refusal can bring its messages back before it has been recorded."""
         self.answered.set()
         self.error: BaseException | None = None
-        remove_guard(receiver.session)  # only one task sends, so the check would only cost time
+        remove_guard(receiver.session)  # a single task sends, so the check for concurrent use is needless
         self._client = client
         self._receiver = receiver
         self._controller = receiver.transaction
@@ -90,12 +99,16 @@ class SharedTransaction:
         self._producers = CachingSession(receiver.session, min(MAX_CACHED_PRODUCERS * concurrency, _MAX_PRODUCERS))
         self._wakeup = Event()
         self._is_closing = False
-        self._crowded: deque[Event] = deque()  # of the units that wait for room
+        self._crowded: deque[Event] = deque()
+        """The ``done`` events of the units that wait because too many jobs are uncommitted."""
         self._follow_ups = TaskPool(self._follow_up, concurrency, "jmsish shared commit follow-up")
         self._task = Task(self._run, f"jmsish {dispatcher.default_listener.name} commit")
 
     def add(self, ticket: HandOver) -> bool:
-        """Return False if nothing can be committed any more."""
+        """Queue a job for the next commit, and give it a ``done`` event if its unit must wait.
+
+        Return False if the shared transaction has ended.
+        """
         if ticket.is_careful:
             ticket.done = Event()
         elif self.queue.is_full:
@@ -117,20 +130,23 @@ class SharedTransaction:
         self._receiver.release_early()
 
     def close(self) -> None:
-        """Commit what has been added. The consumer takes over the messages that cannot be committed."""
+        """Commit the jobs that have been added, and end. The distributor takes over those that cannot be committed."""
         self._is_closing = self.queue.is_stopping = True
         self._wakeup.set()
         self._task.join()
 
     def _run(self) -> None:
+        """Commit one batch after another, until the close or an error. Then give up the uncommitted jobs."""
         queue = self.queue
         try:
             while self.error is None:
                 wakeup = self._wakeup = Event()
-                is_last = self._is_closing  # read first, so that nothing can be added behind the last batch
+                # Read the flag before taking a batch. Otherwise a job could be added between an empty batch and the
+                # close.
+                is_last = self._is_closing
                 if batch := queue.take(monotonic()):
                     self._commit(batch)
-                elif queue.retry_at != math.inf:
+                elif queue.retry_at != math.inf:  # postponed jobs are waiting
                     wakeup.wait(max(queue.retry_at - monotonic(), 0))
                 elif is_last:
                     break
@@ -143,6 +159,7 @@ class SharedTransaction:
         self._follow_ups.close()
 
     def _fail(self, error: BaseException) -> None:
+        """End the shared transaction and the consumer. The last unit to leave raises the error."""
         self.error = self.error or error
         self._receiver.interrupt()
         self._wakeup.set()
@@ -150,7 +167,9 @@ class SharedTransaction:
     # Sends
 
     def _commit(self, offered: list[HandOver]) -> None:
-        self._controller.presettles = False  # only its outcome shows which send has been refused
+        """Send a batch's output, and commit. After a failed send, roll back, and arrange what follows for each job."""
+        # A pre-settled send has no outcome, and only the outcomes show whose send was refused.
+        self._controller.presettles = False
         started_at = monotonic()
         confirm_seconds = self.queue.choose_confirm_seconds(offered)
         pending: _Pending = []
@@ -162,12 +181,16 @@ class SharedTransaction:
                 self._send(ticket, confirm_seconds, pending, failures)
         if not batch:
             return
+        # Usually the broker soon accepts every send, so first try to wait for the outcomes and commit in one step.
         if not failures:
-            with suppress(Unconfirmed):  # usually, every send is soon accepted
+            with suppress(Unconfirmed):
                 return self._end_transaction(batch, [outcome for _, _, outcome in pending], confirm_seconds)
         if self._confirm(pending, confirm_seconds, failures) and not failures:
             return self._end_transaction(batch, (), 0)
         self._receiver.session.rollback()
+        # A failure counts against a job only if the job was alone, so the failed jobs of a larger batch are repeated
+        # singly. Without any failure, a refused send has been dropped as unwanted, and the batch is repeated without
+        # it.
         if len(batch) > 1 or not failures:
             self.queue.set_apart(batch, failures)
             return
@@ -179,7 +202,11 @@ class SharedTransaction:
             self._blame(ticket, error)
 
     def _may_send(self, ticket: HandOver) -> bool:
-        """Return False, and put the message aside, if it has gone back to the broker or one of its targets is full."""
+        """Return whether a job can join the transaction.
+
+        If not, abandon the job because its message has gone back to the broker, or postpone it because a destination is
+        full.
+        """
         if not self._receiver.held.holds(ticket.job.delivery):
             self._abandon([ticket])
             return False
@@ -190,11 +217,15 @@ class SharedTransaction:
         return True
 
     def _send(self, ticket: HandOver, confirm_seconds: float, pending: _Pending, failures: _Failures) -> None:
+        """Start a job's sends. Add each to ``pending``, and stop at the first error, which goes into ``failures``."""
         for index, send in enumerate(tuple(ticket.job.unsent)):
             try:
-                if index and self._producers.lacks_credit(send.destination):  # the earlier ones may be on their way
+                # The job's own earlier sends may have used up the credit, and may still be on their way. Let the broker
+                # read them first, so that a slow link is not taken for a full queue.
+                if index and self._producers.lacks_credit(send.destination):
                     wait_until_read(self._receiver.session, self._timeout)
                 producer = self._producers.producer(send.destination)
+                # All other jobs wait meanwhile, so even a long probe waits only briefly for credit.
                 limit_wait_for_credit(producer, min(confirm_seconds, CONFIRM_SECONDS))
                 if ticket.variables is None:
                     outcome = start_send(producer, send)
@@ -210,11 +241,12 @@ class SharedTransaction:
     def _confirm(self, pending: _Pending, confirm_seconds: float, failures: _Failures) -> bool:
         """Wait for as long as outcomes keep arriving, add the failures, and return whether all sends were accepted."""
         missing = [outcome for _, _, outcome in pending]
-        if not all(outcome.done() for outcome in missing):  # a large message may still be on its way
+        # A large message may still be on its way, so the time for its outcome starts once the broker has read it.
+        if not all(outcome.done() for outcome in missing):
             with suppress(JMSError):
                 wait_until_read(self._receiver.session, self._timeout)
         count = math.inf
-        while 0 < len(missing) < count:
+        while 0 < len(missing) < count:  # until all outcomes are in, or a whole wait has brought none
             count = len(missing)
             with suppress(JMSError):
                 wait_for_outcome(self._receiver.session, missing[-1], confirm_seconds)
@@ -232,6 +264,7 @@ class SharedTransaction:
         return are_accepted
 
     def _postpone(self, ticket: HandOver, send: OutgoingMessage) -> None:
+        """Have a job with a blocked send tried again later. After ``timeout``, hand the job back, so that it pauses."""
         if not self.queue.postpone(ticket, send.destination, monotonic()):
             error = create_blocked_error(send, is_transacted=True)
             if drop_unwanted(ticket.job, send, error):
@@ -242,29 +275,37 @@ class SharedTransaction:
     # The commit
 
     def _end_transaction(self, batch: list[HandOver], sends: Sequence[Future[Any]], confirm_seconds: float) -> None:
-        """Commit. Raise ``Unconfirmed``, and do nothing, unless the broker soon accepts ``sends``."""
+        """Accept the batch's messages and commit. If the commit fails, arrange what follows for each job.
+
+        Raises:
+            Unconfirmed: The broker has not accepted all ``sends`` in time. The transaction is still open.
+        """
         receiver = self._receiver
-        taken: list[HandOver] = []
+        taken: list[HandOver] = []  # the tickets whose messages the broker takes back at a failed commit
         refusal: JMSError | None
         answered = self.answered = Event()
         try:
             if receiver.commit([ticket.job.delivery for ticket in batch], False, sends, confirm_seconds):
                 answered.set()
                 return self._on_commit(batch)
+            # No commit was sent: the messages are gone, or the transaction had already failed.
             refusal = self._controller.loss or self._controller.rollback_reason
             receiver.replace_transaction()
         except TransactionRolledBackError as error:
             refusal = error
             taken = [ticket for ticket in batch if not receiver.held.holds(ticket.job.delivery)]
             if taken and error.__cause__ is not None and not receiver.held.has_link(taken[0].job.delivery):
-                raise  # it was lost, and not refused
+                # The transaction was lost with the connection, and not refused, so no message is to blame.
+                raise
             for ticket in taken:
                 ticket.job.record_refused_commit(error if len(batch) == 1 else None)
             if taken:
                 receiver.returned.on_loss()
         finally:
             answered.set()
-        if taken:  # as on Artemis: their handlers run again, and each is then committed alone
+        # Artemis takes the messages back. Their handlers run again on the redeliveries, and each is then committed
+        # alone. The bundled broker leaves the messages held, so halving the batch finds the cause without any new call.
+        if taken:
             self.queue.bisect(list(set(batch).difference(taken)))
             receiver.forget_taken_back([ticket.job.delivery for ticket in taken])
             self._release(taken)
@@ -274,10 +315,12 @@ class SharedTransaction:
             self.queue.bisect(batch)
 
     def _blame(self, ticket: HandOver, error: Exception) -> None:
+        """Hand back a job that has failed alone, and keep it out of batches from now on."""
         ticket.job.progress.goes_alone = True
         self._hand_back(ticket, error)
 
     def _hand_back(self, ticket: HandOver, error: Exception) -> None:
+        """Return a failed job to its own unit if that unit waits, and otherwise to the next free unit."""
         job = ticket.job
         ticket.error = error
         if not ticket.is_careful:
@@ -287,21 +330,24 @@ class SharedTransaction:
         self._release([ticket])
 
     def _abandon(self, tickets: Sequence[HandOver]) -> None:
+        """Give up jobs that cannot be committed. The distributor returns their messages to the broker."""
         self._receiver.give_up([ticket.job.delivery for ticket in tickets])
         self._release(tickets)
 
     def _release(self, tickets: Sequence[HandOver]) -> None:
+        """Remove tickets from the queue, and wake the units that wait for those tickets or for room."""
         self.queue.remove(tickets)
         for ticket in tickets:
             if ticket.done is not None:
                 ticket.done.set()
-        with suppress(IndexError):  # another task may take the last one
+        with suppress(IndexError):  # a follow-up task may pop the last event between the check and the pop
             while self._crowded and not self.queue.is_full:
                 self._crowded.popleft().set()
 
     # After the commit
 
     def _on_commit(self, batch: list[HandOver]) -> None:
+        """Finish the jobs of a committed batch: in the pool if they have a reply or observers, and otherwise here."""
         self.queue.on_commit(batch)
         for ticket in batch:
             ticket.job.record_commit(is_confirmed=True)
@@ -313,6 +359,7 @@ class SharedTransaction:
         self._finish([ticket])
 
     def _finish(self, tickets: Sequence[HandOver]) -> None:
+        """Do what follows each job's commit, and then let the job's group go on."""
         try:
             for ticket in tickets:
                 ticket.finish(ticket.job)

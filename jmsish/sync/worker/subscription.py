@@ -37,7 +37,7 @@ def protect_backlog(client: Client, source: Source) -> str | None:
     name = source.subscription
     assert name is not None
     if source.selector is not None and not client.profile.has(SELECTORS):
-        return source.selector  # subscribing is refused
+        return source.selector  # the subscription will be refused anyway, so it can discard nothing
 
     def is_same(stored: StoredSubscription) -> bool:
         has_same_selector = _TOKEN.findall(stored.selector or "") == _TOKEN.findall(source.selector or "")
@@ -53,7 +53,7 @@ def protect_backlog(client: Client, source: Source) -> str | None:
     if stored is None:
         return source.selector
     if is_same(stored):
-        return stored.selector  # a broker compares the text
+        return stored.selector  # the broker compares the text, so even other spacing would replace the subscription
     old = "another topic" if stored.topic is None else Source(stored.topic, stored.selector).describe()
     if stored.has_messages:
         raise BacklogAtRisk(
@@ -68,7 +68,7 @@ def protect_backlog(client: Client, source: Source) -> str | None:
 
 
 def warn_of_stranded_retries(client: Client, listener: Listener) -> None:
-    """Warn if a subscription whose listener does not requeue has a retry queue, from a version that did."""
+    """Warn if a listener without ``retry="requeue"`` has a retry queue, left from a time when it had that setting."""
     queue = listener.facts.retry_queue
     assert queue is not None
     is_stranded = False
@@ -87,7 +87,7 @@ def warn_of_stranded_retries(client: Client, listener: Listener) -> None:
 
 
 def _has_messages(client: Client, queue: Destination) -> bool:
-    """Ask the bundled broker's management node, since a consumer would create the queue."""
+    """Return whether a queue has messages. Ask the management node, because a consumer would create the queue."""
     with client.connection.create_session() as session:
         node = Queue("$management")
         request = ObjectMessage({})

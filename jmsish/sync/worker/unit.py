@@ -1,9 +1,15 @@
 # Generated from jmsish/aio/worker/unit.py by python -m tests.support.generate_sync. Do not edit.
 """The loop of a *unit*, of which a listener has ``concurrency``: take messages, attempt them, and settle them.
 
-A unit attempts a batch and commits it in the hope that all goes well. Whatever is left is then resolved one message at
-a time. A failed message stays in the unit meanwhile: returning it to the broker would count toward the broker's
-delivery limit, at which RabbitMQ deletes it. The unit carries out what these modules of ``jmsish.app`` decide:
+A unit has two paths. On the fast path, ``_process`` attempts each message of a batch once, and commits the batch. Any
+message that is still in hand afterwards has met a failure or must wait. On the slow path, ``_resolve`` takes those
+messages one at a time, oldest first, through their retries, pauses and dead letters.
+
+A failed message stays in the unit while it waits. Returning it to the broker would count toward the broker's delivery
+limit, at which RabbitMQ deletes it.
+
+docs/explanation/architecture.md defines the worker's words. The unit carries out what these modules of ``jmsish.app``
+decide:
 
     history    what a delivery count means
     isolation  who may hold a suspect
@@ -56,25 +62,27 @@ from jmsish.sync.worker.subscription import BacklogAtRisk
 
 _MIN_RECOVERY_DELAY = 0.1
 _MAX_RECOVERY_DELAY = 5.0
-_CHECK_SECONDS = 0.5  # how often a waiting unit checks that it still has its consumer
+_CHECK_SECONDS = 0.5  # how often a waiting unit checks whether its consumer has ended
 
 SLOW_HANDLER_SECONDS = 0.1
 """How long a handler may run before the finished messages of its automatic batch are committed without it."""
 
-# At startup, these errors mean that the configuration is wrong, so waiting would not help.
+# At startup, these errors mean that the configuration is wrong, so trying again would not help.
 _CONFIGURATION_ERRORS = (JMSSecurityError, InvalidSelectorError, UnsupportedFeatureError, BacklogAtRisk, TooFewSessions)
 
 Observer = Callable[[ListenerContext, Exception | None], Any]
 
 
 class _Sleep(NamedTuple):
+    """A unit's present wait on the worker's clock, recorded for ``read_idle``."""
+
     until: float
     wakeup: Event
     ends_with_consumer: bool
 
 
 class WorkerServices(Protocol):
-    """What all the units of a running worker share."""
+    """What a unit needs from its worker. ``UnitSupervisor`` implements this protocol."""
 
     connection: ManagedConnection
     sender: NonTransactedSender
@@ -95,8 +103,16 @@ class WorkerServices(Protocol):
 
 
 class Unit:
-    """Handles one message at a time, and resubscribes after a failure. ``index`` counts the units of its subscriber."""
+    """Handles one message at a time, and subscribes again after a failure.
 
+    Args:
+        services: What the worker provides to all of its units.
+        subscriber: Opens the unit's receiver.
+        index: The unit's number among the units of that subscriber, from 0.
+        troubles: Lets the listener's units report a common failure only once.
+    """
+
+    # ``run`` creates the runner. ``_consume`` replaces the other four for each subscription.
     _runner: HandlerRunner
     _receiver: Receiver
     _committer: Committer
@@ -109,8 +125,10 @@ class Unit:
         self.index = index
         self.name = f"jmsish {dispatcher.default_listener.name} {'retry ' * subscriber.reads_retries}{index}"
         self.reporter = Reporter(dispatcher, subscriber.source.destination, troubles, services.timeout)
-        self.started = Event()  # the first attempt to subscribe has ended
+        self.started = Event()
+        """Set once the first attempt to subscribe has succeeded or failed."""
         self.is_surplus = False
+        """Whether the unit has ended because the broker's limit on sessions leaves none for it."""
         self.close_timed_out = False
         self._services = services
         self._is_stopping = services.stopping.is_set
@@ -119,19 +137,25 @@ class Unit:
         self._dispatcher = dispatcher
         self._state = dispatcher.state
         self._only_listener = None if dispatcher.is_typed else dispatcher.default_listener
-        # Even a first delivery may have an unknown type, or be a copy that carries its original's attempts and topic.
+        # A first delivery normally skips ``_admit``. It cannot if it may have an unknown type, or may be a delayed copy
+        # or a replayed dead letter, which carry the attempts or the topic of their original.
         self._checks_first_deliveries = (
             dispatcher.is_typed or dispatcher.retry_queue is not None or dispatcher.source.destination.is_topic
         )
+        # A retry queue starts with one unit. Each unit adds the next at its first message, up to the concurrency.
         self._adds_retry_unit = subscriber.reads_retries and index + 1 < dispatcher.flow.concurrency
         self._has_subscribed = False
         self._has_lost_consumer = False
         self.is_receiving = False
-        self._was_receiving = False  # in this same receive, at the last check_starved()
-        self._jobs: list[Job] = []  # in hand, oldest first
+        # Whether the last ``check_starved`` has already seen the present receive.
+        self._was_receiving = False
+        self._jobs: list[Job] = []
+        """The messages in hand, oldest first. A ``SharedCommitter`` changes this same list."""
         self._wakeup = Event()
         self._sleeping: _Sleep | None = None
-        # While a handler runs, this lends the session to watch(). Whoever pops the loan may use the session.
+        # While a handler runs, the unit may lend its session for an early commit, by putting an event into this list.
+        # ``watch`` and the returning unit both try to pop the event. The pop is atomic, so only the winner uses the
+        # session. The early commit sets the event when it has finished with the session.
         self._loan: list[Event] = []
         self._early_commit_done = Event()
         self._early_commit_error: BaseException | None = None
@@ -140,16 +164,21 @@ class Unit:
 
     def _process_next(self) -> None:
         job = self._receive() if self._isolation.is_clear(self) else self._poll_in_isolation()
-        if job is not None and not self._is_stopping():  # at a stop, another unit may just have released the message
+        # A message that arrives during a stop may just have been released by another stopping unit. Leave it in hand:
+        # ``_process_last`` decides whether it is handled or goes back.
+        if job is not None and not self._is_stopping():
             self._process(job)
 
     def _process(self, job: Job) -> None:
-        """Attempt a message and those that have already arrived, and settle them. A suspect ends the batch."""
-        if job.failure is not None:  # its sends have failed in a shared commit
+        """Attempt a message and those that have already arrived behind it, and settle them as one batch."""
+        # A shared commit has handed this message back, because its sends or its commit failed.
+        if job.failure is not None:
             return self._resolve(job)
         batch = self._batch
         receiver = self._receiver
         batch.begin(monotonic())
+        # Two kinds of redelivery end the batch without joining it: a suspect, and a message that must wait until the
+        # other returned messages have been fetched. A first delivery is neither, and skips both checks.
         while job.history is FIRST_DELIVERY or not (job.history.is_suspect or self._must_fetch_before(job)):
             if self._read_ahead is not None and job.group is not None:
                 self._read_ahead.on_grouped_message(job.group)
@@ -157,12 +186,14 @@ class Unit:
             if job.history is not FIRST_DELIVERY or self._checks_first_deliveries or receiver.held.has_locks:
                 self._admit(job)
             is_sent = self._attempt(job, careful=False)
+            # A batch ends with a message that has failed, now or earlier, or that is to be dead-lettered or requeued.
             has_trouble = bool(not is_sent or job.progress.attempts or job.progress.goes_alone or job.removal)
             is_last = has_trouble or batch.is_full(monotonic()) or self._is_stopping()
             if is_last or (received := receiver.receive_arrived()) is None:
                 self._settle_batch(job, is_sent, has_trouble)
                 return
             job = self._take(*received)
+        # Finish the batch so far, and then turn to the redelivery that has ended it.
         self._settle(keep=job)
         if self._must_fetch_before(job):
             self._jobs.remove(job)
@@ -171,7 +202,7 @@ class Unit:
             self._isolate(job)
 
     def _process_last(self) -> None:
-        """At a stop, finish a message that has been asked for, if going back would cost it its place in its group."""
+        """At a stop, finish a message that was already asked for, if a return would reorder its group."""
         receiver = self._receiver
         if receiver.returned.applies and not self._jobs and (last := receiver.receive_last()):
             self._take(*last)
@@ -184,7 +215,8 @@ class Unit:
 
     def _receive(self) -> Job | None:
         self._was_receiving = False
-        self.is_receiving = True  # set before the check, so that interrupt() cannot miss this receive
+        # Set the flag before checking for a stop, so that ``interrupt`` cannot miss this receive.
+        self.is_receiving = True
         try:
             received = None if self._is_stopping() else self._receiver.receive()
         except Abandoned:
@@ -196,6 +228,7 @@ class Unit:
         return None if received is None else self._take(*received)
 
     def _take(self, message: Message, delivery: Delivery) -> Job:
+        """Take a received message in hand. A message that a shared commit has handed back keeps its job."""
         listener = self._only_listener or self._dispatcher.find_listener(message)
         client = self._committer.client
         job = self._receiver.reclaim(delivery) or Job(message, delivery, listener, client.core, self._state)
@@ -206,27 +239,29 @@ class Unit:
         return self._receiver.returned.must_fetch_before(job.delivery, job.history)
 
     def _admit(self, job: Job) -> None:
-        """Take a closer look at a message, and wait until it is due."""
+        """Apply what the message's properties and earlier deliveries require, and wait until the message is due."""
         if self._adds_retry_unit:
             self._adds_retry_unit = False
             self._services.add_retry_unit(self)
         job.admit(self._dispatcher.retry_queue, self._now())
-        if job.has_lost_lock:  # while it was unread
+        # The lock has expired while the message was unread, so the broker will deliver the message again.
+        if job.has_lost_lock:
             self._settle(keep=job)
             raise Abandoned
+        # Earlier messages of the batch must not wait for this backoff, or share a commit that may be refused.
         if job.backoff is not None or job.progress.goes_alone:
             self._settle(keep=job)
-        if job.failure is not None:  # the broker has refused the commit of its last delivery
+        if job.failure is not None:  # the broker refused the commit of the message's previous delivery
             self._decide(job)
         if job.backoff is not None:
             self._back_off(job)
 
     def _poll_in_isolation(self) -> Job | None:
-        """Ask for one message, which may be a suspect."""
+        """Wait until ``Isolation`` allows a poll, and ask for a single message, which may be a suspect."""
         self._receiver.stop_prefetching()
         while (until := self._isolation.ask_to_poll(self, self._now())) is not None:
             self._sleep(until)
-        if self._isolation.is_clear(self):  # another unit has found that out meanwhile
+        if self._isolation.is_clear(self):  # another unit's poll has found no suspect meanwhile
             return None
         received = self._receiver.poll()
         job = None if received is None else self._take(*received)
@@ -236,7 +271,7 @@ class Unit:
         return job
 
     def _isolate(self, suspect: Job) -> None:
-        """Resolve a suspect and commit it by itself, or give it back if another unit has the turn."""
+        """Resolve a suspect and commit it alone, or give it back to the broker if another unit has the turn."""
         self._batch.on_trouble(0)  # the next automatic batch starts small
         must_keep = self._receiver.returned.must_keep(suspect.delivery)
         if not self._isolation.on_suspect(self, self._now(), must_keep):
@@ -244,6 +279,7 @@ class Unit:
             self._receiver.return_unread(suspect.delivery, is_kept=False)
             return
         self.reporter.on_suspect()
+        # A crash counts against unread messages too, so give those back before the suspect's handler runs.
         self._receiver.return_unread(suspect.delivery, is_kept=True)
         self._admit(suspect)
         self._resolve(suspect)
@@ -252,7 +288,15 @@ class Unit:
     # Attempt
 
     def _attempt(self, job: Job, *, careful: bool) -> bool:
-        """Call the handler unless it has already succeeded, and start the sends. Return whether all that was done."""
+        """Call the handler unless it has already succeeded, and start the sends. The caller must commit afterwards.
+
+        Args:
+            job: The message. A failure of its handler or its sends is recorded on the job, and is not raised.
+            careful: Whether the job is alone on the slow path; see ``Committer.send``.
+
+        Returns:
+            Whether all of the job's sends have been started.
+        """
         if job.needs_handler and not self._get_permit(job):
             return False
         is_sending = not job.needs_handler
@@ -269,33 +313,45 @@ class Unit:
             raise
         except Exception as error:
             if is_sending:
+                # ``_resolve`` decides about this failure later, because it counts only if the consumer has survived.
                 job.record_send_error(error)
             else:
                 job.record_handler_error(error)
-                self._decide(job)  # at once, because the attempt counts even if the connection is gone
+                # Decide at once, because a handler's failure uses an attempt even if the connection is gone.
+                self._decide(job)
         except BaseException:
-            self._jobs.remove(job)  # its handler has ended the worker, so the broker must count this delivery
+            # The handler has ended the worker, as with ``sys.exit``. The close releases the messages in hand without a
+            # count, so take this message out of hand: the broker must count its delivery as failed.
+            self._jobs.remove(job)
             raise
-        if self._early_commit_error is not None:
+        if self._early_commit_error is not None:  # ``commit_early`` ran in another task, and could not raise
             failure, self._early_commit_error = self._early_commit_error, None
             raise failure
         return is_sent
 
     def _get_permit(self, job: Job) -> bool:
-        """Wait for a permit, and a suspect for the turn too. Return False if the job needs other work first."""
+        """Wait until the handler may be called. That takes a permit and, for a suspect, also the turn.
+
+        Return False, without a permit, if earlier messages must be committed first or the job has become a dead letter.
+        """
         permits = self._state.permits
-        group = job.group if self._dispatcher.flow.concurrency > 1 else None  # otherwise no two calls overlap anyway
+        # A listener with a concurrency of 1 has one permit, so it need not read the group to keep calls apart.
+        group = job.group if self._dispatcher.flow.concurrency > 1 else None
         while True:
             now = self._now()
             if job.history.is_suspect and not self._isolation.ask_to_call(self, now):
-                permits.end_call(self, now)  # the unit that has the turn may need this place in line
+                # Leave the line for permits, so that the unit with the turn does not wait behind this unit.
+                permits.end_call(self, now)
             elif permits.begin_call(self, group, now, job.progress.paused_at is not None):
-                # The call for which it has waited may have been its own last attempt, from before a reconnect.
+                # After a reconnect, the call that held up this permit may have been the last attempt on an earlier
+                # delivery of this same message. The dead letter that was decided then still stands.
                 if self._state.loss_count > 0 and job.check_earlier_decision():
                     break
                 return True
-            if self._jobs[0] is not job:  # the messages before it are committed first
+            # Do not wait while finished messages are uncommitted. The caller commits them, and then comes back.
+            if self._jobs[0] is not job:
                 break
+            # Sleep until a permit is free, the message expires, the turn must be offered again, or the outage ends.
             until = min(now + job.expires_in, self._isolation.offer(self, now))
             if (outage := permits.outage) is not None:
                 self.reporter.on_waiting_for_outage(job, outage.reason)
@@ -308,9 +364,13 @@ class Unit:
         return False
 
     def _call_handler(self, job: Job) -> bool:
-        """Put the handler's sends into the job. Return False if they must wait, because an early commit has failed."""
+        """Call the handler, and put its sends into the job. Raise the handler's exception.
+
+        Return False if the sends must wait, because an early commit has left an earlier message unfinished.
+        """
         batch = self._batch
-        # A slow call would delay the finished messages before it, or unread ones that another unit could take.
+        # A slow call would hold up the finished messages before it, or unread messages that another unit could take. In
+        # either case, lend the session, so that ``commit_early`` can commit the former and release the latter.
         is_lending = batch.is_automatic and (
             self._jobs[0] is not job or (batch.yields_to_others and self._receiver.reads_ahead)
         )
@@ -327,31 +387,33 @@ class Unit:
         except Exception as error:
             if context._outcome is None:
                 raise
+            # The inbox has committed, so the message has taken effect and must not fail any more. Only log the error.
             result = context._outcome.result
-            job.end_attempt(context)  # so that the record has the handler's context variables
+            job.end_attempt(context)  # so that the log record has the handler's context variables
             job.log(logging.ERROR, "%s failed after the database had committed %s", job.listener.name, job, error=error)
         finally:
             job.end_attempt(context)
             now = monotonic()
             self.reporter.on_call_end(call, now)
             self._check_heartbeats(call, now)
-            if is_lending and not self._take_loan():
+            if is_lending and not self._take_loan():  # ``watch`` was first, so an early commit has the session
                 self._early_commit_done.wait()
                 self._early_commit_done = Event()
-                may_send = self._jobs[0] is job
+                may_send = self._jobs[0] is job  # a message that is still ahead of this job has failed
         job.record_result(context, result)
         self._state.permits.end_call(self, self._now())
         return may_send
 
     def _check_heartbeats(self, call: Call, now: float) -> None:
-        """Notice a stall. Whatever has kept ``watch`` from running has stopped the heartbeats too."""
-        silence = now - call.seen_at - SLOW_HANDLER_SECONDS
+        """Record a stall if ``watch`` has not run for too long. Whatever blocked it has stopped the heartbeats too."""
+        silence = now - call.seen_at - SLOW_HANDLER_SECONDS  # the supervisor calls ``watch`` at that interval
         call.seen_at = now
         if silence > self._committer.client.max_silence and not call.job.has_stalled:
             call.job.record_stall()
             self.reporter.on_stall(call.job, silence)
 
     def _take_loan(self) -> Event | None:
+        """Take the right to use the lent session. Return None if it is not on loan, or is already taken."""
         try:
             return self._loan.pop()
         except IndexError:
@@ -360,12 +422,14 @@ class Unit:
     # Settle
 
     def _settle_batch(self, last: Job, is_sent: bool, has_trouble: bool) -> None:
+        """Settle a batch that has ended, and adapt the size and the prefetch of the next batch."""
         batch = self._batch
         receiver = self._receiver
-        if not (batch.is_automatic or batch.yields_to_others):  # its size and prefetch are fixed
+        if not (batch.is_automatic or batch.yields_to_others):  # the size and the prefetch are fixed
             self._settle()
             return
         filled_at = monotonic()
+        # A unit without prefetch asks for its next message together with the commit, which saves a round trip.
         asks_on_demand = batch.yields_to_others and not receiver.prefetch and self._isolation.is_clear(self)
         self._settle(requests_next=asks_on_demand and is_sent and not self._is_stopping())
         if has_trouble:
@@ -374,7 +438,7 @@ class Unit:
         receiver.set_prefetch(batch.on_commit(filled_at, monotonic(), receiver.has_backlog, is_grouped))
 
     def _settle(self, keep: Job | None = None, requests_next: bool = False) -> None:
-        """Bring every message in hand, except ``keep``, to its commit."""
+        """Commit what is ready, and then resolve each remaining message in hand, up to but not including ``keep``."""
         self._commit(requests_next)
         while self._jobs and self._jobs[0] is not keep:
             self._receiver.set_prefetch(self._batch.on_trouble(self._receiver.prefetch))
@@ -384,10 +448,12 @@ class Unit:
         """Work on the oldest message in hand, alone, until it is committed or the broker has taken it back."""
         while job in self._jobs:
             self._committer.check(job)
-            if job.failure is not None:  # of a send, which counts only if the consumer has survived
-                has_nowhere_to_go = job.removal is not None and job.failure.cause is Cause.FAILED
+            # This is the failure of a send or a commit, since ``_attempt`` decides about a handler's failure itself. It
+            # counts against the message, because the check above has shown that the consumer has survived.
+            if job.failure is not None:
+                is_removal_refused = job.removal is not None and job.failure.cause is Cause.FAILED
                 self._decide(job)
-                if has_nowhere_to_go and job.backoff is not None and self._receiver.held.has_locks:
+                if is_removal_refused and job.backoff is not None and self._receiver.held.has_locks:
                     return self._leave_locked(job)
             if job.backoff is not None:
                 self._check_wanted()
@@ -396,16 +462,20 @@ class Unit:
             self._commit()
 
     def _leave_locked(self, job: Job) -> None:
-        """Go on without a message whose dead letter is refused. It comes back when its lock expires."""
+        """Go on without a message whose dead letter was refused. The broker redelivers it when its lock expires."""
         self._jobs.remove(job)
         self._receiver.leave_locked(job.delivery)
         self.reporter.resume()
 
     def _decide(self, job: Job) -> None:
-        """Apply the policy to a job's failure, and only then let the next call begin."""
+        """Apply the retry policy to a job's failure, report the decision, and give up the permit.
+
+        The decision comes before the permit is given up, so that the next call sees it, and any outage too.
+        """
         assert job.failure is not None
         _, error, retry_after = job.failure
         attempts = job.remember().attempts
+        # If the job already has a removal, then what has failed is its dead letter or its delayed copy.
         refusal = None if job.removal is None else error
         now = self._now()
         decision = job.decide(self.subscriber.transacted, now)
@@ -419,17 +489,22 @@ class Unit:
         """Commit the messages whose sends have been started, and finish those that succeed."""
         error = self._committer.commit(requests_next)
         jobs = self._jobs
-        if error is not None:
+        if error is not None:  # only a job that was sent alone gets an error, and that job is the oldest in hand
             jobs[0].record_send_error(error)
         committed = [job for job in jobs if job.is_committed]
         jobs[:] = [job for job in jobs if not job.is_committed]
-        if self.reporter.problem and (committed or not jobs) and not any(each.reported_pause for each in jobs):
-            self.reporter.resume()
+        if self.reporter.problem:
+            has_progressed = bool(committed) or not jobs
+            if has_progressed and not any(each.reported_pause for each in jobs):
+                self.reporter.resume()
         for job in committed:
             self._finish(job)
 
     def _finish(self, job: Job) -> None:
-        """Do what follows a message's commit. After a shared commit, this runs beside the unit."""
+        """Send a committed message's reply, call the observers, and count the message.
+
+        After a shared commit, another task calls this method while the unit is already handling its next message.
+        """
         if (reply := job.reply) is not None:
             self._committer.send_reply(job, reply)
         if self._services.observers and (job.removal is None or job.removal.action is Action.DEAD_LETTER):
@@ -437,6 +512,7 @@ class Unit:
         self.reporter.on_finished(job)
 
     def _notify(self, job: Job) -> None:
+        """Call the observers. An observer's exception is only logged, because the message is already committed."""
         context = job.context or job.create_context()
         context.close()
         for observer in self._services.observers:
@@ -446,24 +522,34 @@ class Unit:
                 job.log(logging.ERROR, "an observer failed on %s", job, error=failure)
 
     def _on_blocked(self, job: Job, error: JMSError) -> bool:
+        """Report a send that the broker has not confirmed in time. Return whether to stop waiting for the send."""
         self.reporter.on_pause(job, error)
-        self._isolation.offer(self, self._now())
+        self._isolation.offer(self, self._now())  # a blocked suspect must not keep the turn for ever
         return job.gives_up_on_send(self._now())
 
     # Waiting
 
     def _back_off(self, job: Job) -> None:
-        """Wait for the next try. A lost consumer does not end this, since the redelivery would be tried at once."""
+        """Wait until the job's next try is due.
+
+        The wait outlasts a lost consumer. Otherwise the unit would subscribe again, and try the redelivery at once.
+        """
         until = self._now() + (job.backoff or 0)
         job.backoff = None
-        while True:  # sleep even for no time, so that other tasks can run
+        while True:  # sleep even if the backoff is zero, so that other tasks can run
             self._sleep(min(until, self._isolation.offer(self, self._now())), ends_with_consumer=False)
             if self._now() >= until:
                 break
         self._committer.check(job)
 
     def _sleep(self, until: float, ends_with_consumer: bool = True) -> None:
-        """Wait for ``wake``, at most until a time on the worker's clock. Every wait on that clock is made here."""
+        """Wait for ``wake``, at most until a time on the worker's clock. The unit's waits on that clock all come here.
+
+        The wait can end early, so the caller must check its own condition again.
+
+        Raises:
+            Abandoned: The worker stops, or the consumer has ended and ``ends_with_consumer`` is set.
+        """
         self._check_wanted(ends_with_consumer)
         seconds = min(self._services.clock.to_timeout(until), _CHECK_SECONDS if ends_with_consumer else math.inf)
         self._sleeping = _Sleep(until, self._wakeup, ends_with_consumer)
@@ -473,6 +559,7 @@ class Unit:
         self._check_wanted(ends_with_consumer)
 
     def _check_wanted(self, needs_consumer: bool = True) -> None:
+        """Raise ``Abandoned`` if the worker stops, or if the consumer is needed and has ended."""
         if self._is_stopping() or (needs_consumer and self._receiver.has_ended):
             raise Abandoned
 
@@ -505,13 +592,14 @@ class Unit:
         self.reporter.resume()
 
     def _wait_for_oversized_message(self) -> None:
-        """Stay away from the source for a while after a message above ``max_message_size`` has ended a consumer."""
+        """Delay the next subscription after a message above ``max_message_size`` has ended a consumer."""
         while (until := self.subscriber.oversize_backoff.until) > self._now():
             self.reporter.on_waiting_for_oversized_message()
             self.started.set()
             self._sleep(until, ends_with_consumer=False)
 
     def _consume(self) -> None:
+        """Subscribe, and process messages until a stop or the consumer's end. Then release the unfinished messages."""
         services = self._services
         self._has_lost_consumer = False
         subscribed_at = self._now()
@@ -529,7 +617,7 @@ class Unit:
         max_prefetch = client.profile.default_prefetch
         self._batch = BatchSizer(self._dispatcher.flow, self._state, transacted, max_prefetch, shares_commits)
         stalls_on_groups = self._batch.yields_to_others and client.vendor.stalls_on_groups and client.core.is_direct
-        # A crash counts against every message that has been read ahead.
+        # A crash counts against every message that has been read ahead, so each listener must have a delivery to spare.
         can_afford_crash = all(each.policy.can_afford_crash for each in self._dispatcher.listeners.values())
         self._read_ahead = receiver.create_read_ahead() if stalls_on_groups and can_afford_crash else None
         try:
@@ -551,7 +639,11 @@ class Unit:
             self.close_timed_out = not receiver.close([job.delivery for job in unfinished])
 
     def _check_for_oversize(self, client: Client, subscribed_at: float) -> None:
-        """Prevent an endless loop if a message that is too large, received or sent, has ended the consumer."""
+        """Prevent an endless loop if a received or sent message that is too large has ended the consumer.
+
+        A received message cannot be read, so the listener delays its next subscription. A send counts as a failed
+        attempt of its job.
+        """
         now = self._now()
         if self._receiver.has_oversized_message:
             if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, now)) is not None:
@@ -560,9 +652,11 @@ class Unit:
             job, error = oversized
             job.record_send_error(error)
             self._decide(job)
+            # The message has gone back with the connection, so its next delivery must serve the backoff.
             job.progress.retry_at = None if job.backoff is None else now + job.backoff
 
     def _prepare(self, client: Client) -> None:
+        """Do what must precede the first message of a subscription, and report that the unit has started."""
         subscriber = self.subscriber
         if not self._has_subscribed:
             self._prepare_targets(client)
@@ -570,14 +664,19 @@ class Unit:
             self.reporter.on_listening()
             if not self._has_subscribed:
                 self._services.check_retry_queue(subscriber, client)
-        if self._state.stalled_at:  # as after a crash, the first message may be a suspect
+        # A stall counts as a crash. So the first message may be a suspect, as it may be when the process starts.
+        if self._state.stalled_at:
             self._isolation.doubt(subscriber)
         self._has_subscribed = True
         self.reporter.resume()
         self.started.set()
 
     def _prepare_targets(self, client: Client) -> None:
-        """Check the sessions, and where failed messages go. No unit of the listener handles a message before that."""
+        """Check the session limit, and check or declare the queues for dead letters and delayed copies.
+
+        The first unit of a listener to get here does the work. The lock keeps the other units from handling a message
+        before that.
+        """
         listeners = self._dispatcher.listeners.values()
         while not self._services.preparation_lock.acquire(_CHECK_SECONDS):
             self._check_wanted()
@@ -585,15 +684,17 @@ class Unit:
             if not self._state.has_targets:
                 self._services.check_sessions(client, self.subscriber.transacted)
                 if not self.subscriber.transacted:
-                    self._services.sender.open()  # without it, no message could even be dead-lettered
+                    self._services.sender.open()  # even a dead letter needs this session
                     self.reporter.warn_of_duplicates(client.vendor)
                 if (queue := self._dispatcher.retry_queue) is not None:
                     delays = [delay for listener in listeners for delay in listener.policy.requeue_delays]
                     self._committer.check_requeue(queue, delays)
-                for listener in listeners:  # in advance, because RabbitMQ can lose a queue in its first second
+                # Declare the dead-letter queues in advance, because RabbitMQ can lose a queue in its first second.
+                for listener in listeners:
                     name_dead_letter_queue(listener, client.vendor)
                     client.declare(methodcaller("prepare_target", listener.settings.dead_letter))
-                if self._receiver.held.has_locks:  # Service Bus users expect its built-in dead-letter queue to be used
+                # Users of Service Bus may expect its built-in dead-letter queue to be used, so warn if ours is missing.
+                if self._receiver.held.has_locks:
                     for target in dict.fromkeys(listener.settings.dead_letter for listener in listeners):
                         if (error := self._committer.check_target(target)) is not None:
                             self.reporter.warn_of_dead_letter_queue(target, error)
@@ -604,6 +705,7 @@ class Unit:
     # For the worker's other threads and tasks
 
     def state(self) -> UnitState:
+        """Return a snapshot for the health. Unit 0 also lists the messages that a shared commit has taken over."""
         return self.reporter.read_state(self._jobs + ([] if self.index else self.subscriber.list_handed_over()))
 
     def read_idle(self) -> Idle | None:
@@ -619,27 +721,34 @@ class Unit:
         return None if sleep.ends_with_consumer and self._receiver.has_ended else Idle(sleep.until, sleep.wakeup)
 
     def wake(self) -> None:
+        """End the present ``_sleep``, or the next if the unit is not sleeping."""
         self._wakeup.set()
 
     def interrupt(self) -> None:
-        """End any wait, because the worker stops."""
+        """End a sleep or a receive, because the worker stops."""
         self.wake()
         if self.is_receiving:
             self._receiver.interrupt()
 
     def check_starved(self) -> bool:
-        """Return whether the unit has been waiting for a message ever since the last call."""
+        """Return whether the unit has been waiting in the same receive ever since the last call of this method."""
         was_receiving, self._was_receiving = self._was_receiving, self.is_receiving
         return was_receiving and self.is_receiving
 
     def make_room(self) -> None:
-        """Another unit is starved, perhaps because the queue has stopped at a message of this one's groups."""
+        """Ask for one more message because another unit is starved.
+
+        Artemis may have stopped the whole queue at a message whose group belongs to this busy unit: see ``read_ahead``.
+        """
         read_ahead = self._read_ahead
         if read_ahead is not None and self._jobs and not self._batch.has_redeliveries:
             self._receiver.make_room(read_ahead, partial(self._isolation.is_clear, self))
 
     def watch(self) -> Event | None:
-        """Report a call that is late. If a slow one holds up other messages, return what ``commit_early`` needs."""
+        """Check the running call for a stall and for its time limit. The supervisor calls this regularly.
+
+        If the call is slow and the unit has lent its session, take the loan, and return the event for ``commit_early``.
+        """
         if (call := self.reporter.call) is None:
             return None
         now = monotonic()
@@ -649,7 +758,10 @@ class Unit:
         return self._take_loan() if now - call.started > SLOW_HANDLER_SECONDS else None
 
     def commit_early(self, finished: Event) -> None:
-        """Beside a slow handler, commit the finished messages and pass on the unread ones. Then return the session."""
+        """While a slow handler runs, commit the finished messages of its batch, and release the unread messages.
+
+        Setting ``finished`` gives the session back to the unit, which raises any error once the handler has returned.
+        """
         try:
             self._commit()
             if self._batch.yields_to_others:
