@@ -71,7 +71,7 @@ _Failures = dict[HandOver, tuple[OutgoingMessage, Exception]]
 
 
 class SharedTransaction:
-    """The transactions of one shared consumer, until its last unit has left or an error has ended them.
+    """Runs the transactions for the units of one distributor, until the last unit has left or an error occurs.
 
     Args:
         client: The connection.
