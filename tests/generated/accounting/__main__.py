@@ -21,14 +21,15 @@ from tests.generated.accounting.system import run
 from tests.support.app import TIMEOUT
 
 _ONLY_BUNDLED = {"broker": FEATURES["broker"][1:], "full": FEATURES["full"][1:]}
+_HAS_LIMITS = _ONLY_BUNDLED | {"full": ["reject", "block"]}  # the launcher has one kind of bounded queue
 EXCLUDED = {
     "bundled": {},
     # Artemis moves a message to its own DLQ after ten deliveries. tests/interop has a storm of nine cuts.
-    "artemis": _ONLY_BUNDLED | {"storm": [True]},
+    "artemis": _HAS_LIMITS | {"storm": [True]},
     "broker-j": _ONLY_BUNDLED | {"incident": ["deployments", "purge"]},  # by default, it spreads a group over the units
     "classic": _ONLY_BUNDLED
     | {"source": ("shared", "shared-durable", "client-ids", "wildcard"), "instructions": [True], "incident": ["purge"]},
-    "rabbitmq": _ONLY_BUNDLED | {"source": FEATURES["source"][1:], "selector": [True], "retry": ["requeue"]},
+    "rabbitmq": _HAS_LIMITS | {"source": FEATURES["source"][1:], "selector": [True], "retry": ["requeue"]},
     "rabbitmq-declare": _ONLY_BUNDLED | {"selector": [True]},
 }
 """The values of features that a broker lacks, or that the model can set only on the bundled one."""

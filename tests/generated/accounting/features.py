@@ -31,8 +31,9 @@ FEATURES = {
     "ending": (None, "commit", "rollback"),
     "delay": (False, True),
     "relay_order": ("all", "group"),
-    "full": (None, "reject", "block"),
+    "full": (None, "reject", "block", "trickle"),
     "faults": (None, "restarts", "cuts", "failover"),
+    "successor": (None, "lines", "events"),
     "instructions": (False, True),
     "local_message_expiry": (True, False),
     "storm": (False, True),
@@ -46,6 +47,7 @@ FEATURES = {
         "presettled",
         "purge",
     ),
+    "back_pressure": (None, "slow_stop", "paused_message", "freeze"),
 }
 
 # Each entry lists the values that cannot be combined with one choice.
@@ -72,6 +74,7 @@ CONFLICTS = {
     ("pool", "driver"): {"api": ["coroutines"], "engine": ["begin-event"]},
     ("broker", "no-transactions"): {"retry": ["requeue"]},
     ("broker", "rabbitmq"): {"selector": [True]},
+    ("successor", "events"): {"source": ["topic", "durable", "client-ids"]},  # these allow only one process
     ("storm", True): {"faults": [None, "restarts"]},
 }
 

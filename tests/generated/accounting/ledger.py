@@ -32,6 +32,10 @@ class Item(NamedTuple):
         return int(self.name.partition("-")[0])
 
     @property
+    def parent(self):
+        return Item(self.service, self.name.rpartition("/")[0])
+
+    @property
     def children(self):
         _, *path = self.name.split("/")
         endings = ("0", "1") if not path else ("0",) if path[0] == "0" and len(path) < 3 else ()
@@ -100,6 +104,10 @@ class Ledger:
         """Return the items that have yet to reach their end."""
         ends = {"permanent": self.dead, "caught": self.calls}
         return [item for item, fate in self.fates.items() if item not in ends.get(fate, self.outputs)]
+
+    def list_pending(self):
+        """Return the unfinished items that are known to have been sent."""
+        return [item for item in self.unfinished() if item.is_event or item.parent in self.outputs]
 
     def check_dead_letters(self):
         innocent = {item: why for item, why in self.dead.items() if self.fates.get(item) not in ("poison", "permanent")}

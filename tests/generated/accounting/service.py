@@ -37,6 +37,9 @@ class Service:
             system.declare(f"{name}.{purpose}") for purpose in ("events", "lines", "dead")
         )
         self.workers = [self._create_front(), *(self._create_back() for _ in range(self.features.workers))]
+        if system.deployment is not None:
+            create = self._create_front if self.features.successor == "events" else self._create_back
+            system.deployment.successors[name] = create()
 
     def _create_front(self):
         features, system, source = self.features, self.system, self.features.source
@@ -72,9 +75,11 @@ class Service:
         if features.middleware is not None:
             behaviour, place = features.middleware.split("-")
             middleware.insert(0 if place == "outside" else 1, MIDDLEWARE[behaviour][is_async])
+        if self.system.deployment is not None:
+            middleware.insert(0, self.system.deployment.create_middleware(self.name, worker))
         flow = {name: getattr(features, name) for name in ("retry", "batch_size", "concurrency", "prefetch")}
         # A worker cannot tell another's lost connection from a crash, which counts as an attempt.
-        foreign_losses = (MAX_FAULTS + STORM_CUTS * features.storm) * features.concurrency * (features.workers > 1)
+        foreign_losses = (MAX_FAULTS + STORM_CUTS * features.storm) * features.concurrency * self._has_rivals
 
         def handle(body: dict, context):
             item, number, count = self._begin(context)
@@ -137,11 +142,16 @@ class Service:
         return item, number, count
 
     @property
+    def _has_rivals(self):
+        """Whether two workers can read one source."""
+        return self.features.workers > 1 or self.features.successor is not None
+
+    @property
     def _has_one_history(self):
         """Whether one run of one worker sees every attempt of a message ID. A relay or a requeue can repeat an ID."""
         features = self.features
         repeats_ids = features.database is not None or features.retry == "requeue"
-        return features.workers == 1 and features.faults != "restarts" and not repeats_ids
+        return not self._has_rivals and features.faults != "restarts" and not repeats_ids
 
     def _after_commit(self, number, item):
         # Middleware may have caught this call's failure, and SQLAlchemy does not tie a hook to a savepoint.

@@ -1,16 +1,19 @@
 """Builds a system from its features, runs it until every item has reached its end, and checks the ledger."""
 
 import io
+import math
 import random
 import threading
 import time
 import uuid
-from contextlib import ExitStack, closing, redirect_stderr, redirect_stdout
+from contextlib import ExitStack, closing, nullcontext, redirect_stderr, redirect_stdout
 from urllib.parse import urlsplit
 
 import jmsish
 from jmsish.cli.main import main as run_command
+from tests.generated.accounting.back_pressure import BackPressure
 from tests.generated.accounting.databases import DATABASES
+from tests.generated.accounting.deployment import Deployment, has_stopped
 from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.ledger import GROUPS, Item, Ledger
 from tests.generated.accounting.service import MAX_FAULTS, Service
@@ -19,7 +22,11 @@ from tests.support.relay import Relay
 
 PROFILES = {"jmsish": "jmsish", "artemis": "artemis", "no-transactions": "solace", "rabbitmq": "rabbitmq"}
 """The client's profile on the bundled broker, which selects how it commits. RabbitMQ is also emulated."""
-SINK_CAPACITY = 12
+SINK_LIMITS = {
+    "reject": {"max_messages": 12, "overflow": "reject"},
+    "block": {"max_messages": 12, "overflow": "block"},
+    "trickle": {"max_messages": 2, "overflow": "block"},  # and it is read one message at a time
+}
 INSTRUCTION = "AMQ_SCHEDULED_REPEAT"
 
 
@@ -53,8 +60,9 @@ class System:
         self._can_move = is_reachable and not features.selector
         can_replay = features.source == "queue" or (self.has_durable_source and (self._can_move or features.database))
         self.ledger = Ledger(choose, names, can_replay, catches=features.middleware == "catch-inside")
-        limits = {"max_messages": SINK_CAPACITY, "overflow": features.full} if features.full else {}
-        self.sink = self.declare("sink", **limits)
+        self.sink = self._declare_sink()
+        self.deployment = Deployment(features, self.ledger, choose) if features.successor else None
+        self._started = []
         self._exposed = []  # the workers that suffer the faults
         self.services = [Service(name, self) for name in names]
         calls = range(1, len(self.ledger.fates))
@@ -93,6 +101,15 @@ class System:
                 self._exposed_url = f"failover:({self._exposed_url})"
         if self._declares:
             self.url, self._exposed_url = (f"{url}?jms.declare=true" for url in (self.url, self._exposed_url))
+
+    def _declare_sink(self):
+        if not self.features.full:
+            return self.declare("sink")
+        if self._server is None:
+            return self.declare("sink", **SINK_LIMITS[self.features.full])
+        if self._server.name == "artemis":  # its launcher limits an address by its name
+            return f"blocked.{self.prefix}sink"
+        return self.declare("sink", limited=True)
 
     def _delete_queues(self):
         """Each quorum queue keeps files open."""
@@ -158,13 +175,17 @@ class System:
             never_committed = {"service": "nobody", "item": "0-rolled-back", "call": 0}
             self._stack.enter_context(self.database.uncommitted_send(self.sink, "{}", properties=never_committed))
             self._stack.enter_context(relay)
-        with ExitStack() as running:
+        with ExitStack() as self._running:
             for worker in workers:
-                running.enter_context(worker)
+                self._start(worker)
             wait_for(lambda: all(worker.health for worker in workers))  # a topic keeps nothing for latecomers
             self._publish()
-            self._wait_for_the_end(patience)
-            problems = [each.health.problem for each in (*workers, relay) if each is not None]
+            try:
+                self._wait_for_the_end(patience)
+            finally:
+                if self.deployment is not None:
+                    self.deployment.end_job()
+            problems = [each.health.problem for each in (*self._started, relay) if each is not None]
         if self.ledger.unfinished():
             print("problems:", problems)
         elif relay is not None:
@@ -173,6 +194,18 @@ class System:
         self._check()
         if self.features.incident:
             self._run_incident()
+        if self.features.back_pressure:
+            with jmsish.EmbeddedBroker() as own, BackPressure(own, self.api, self._flow, self._options) as incident:
+                getattr(incident, self.features.back_pressure)()
+
+    def _start(self, worker):
+        self._running.callback(worker.stop, TIMEOUT)
+        worker.start()
+        self._started.append(worker)
+
+    @property
+    def _flow(self):
+        return {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch")}
 
     def _run_incident(self):
         url = (self._server or self._broker.listen()).url + "?jms.declare=true" * self._declares
@@ -180,8 +213,7 @@ class System:
         is_rabbitmq = self._server is not None and self._server.name == "rabbitmq"
         arguments = {"pauses": 2} if is_rabbitmq and self.features.incident == "deployments" else {}
         queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
-        flow = {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch")}
-        with Incident(url, queues, self.api, flow, self._options, is_real=self._server is not None) as incident:
+        with Incident(url, queues, self.api, self._flow, self._options, is_real=self._server is not None) as incident:
             getattr(incident, self.features.incident)(**arguments)
 
     def _publish(self):
@@ -217,22 +249,44 @@ class System:
 
     def _wait_for_the_end(self, patience):
         self._progress_at = time.monotonic()
-        while self.ledger.unfinished() and time.monotonic() < self._progress_at + patience:
+        deployment = self.deployment
+        while time.monotonic() < self._progress_at + patience:
+            if not (self.ledger.unfinished() or (deployment and deployment.is_under_way)):
+                break
             if self._wants_restart.is_set():
                 self._wants_restart.clear()
-                worker = self._choose.choice(self._exposed)
-                worker.stop(TIMEOUT)
-                worker.start()
-            if self._collect():
-                self._progress_at = time.monotonic()
-            self.ledger.check_dead_letters()
-            time.sleep(0.02 if self.features.full else 0.01)  # lets the sink fill up
+                with deployment.may_begin if deployment else nullcontext():
+                    self._restart()
+            if deployment:
+                deployment.advance(self._start)
+            self._read_once()
+        if deployment:
+            deployment.check_finished()
 
-    def _collect(self):
+    def _restart(self):
+        replaced = self.deployment and self.deployment.old_worker
+        workers = [each for each in self._started if each in self._exposed and each is not replaced]
+        if not workers:  # the only one is being replaced
+            return
+        worker = self._choose.choice(workers)
+        if self.features.full == "trickle":  # the reader goes on, so that no send runs into its timeout
+            wait_for(lambda: has_stopped(worker) or self._read_once())
+        worker.stop(TIMEOUT)
+        worker.start()
+        self._progress_at = time.monotonic()
+
+    def _read_once(self):
+        if self._collect(max_outputs=1 if self.features.full == "trickle" else math.inf):
+            self._progress_at = time.monotonic()
+        self.ledger.check_dead_letters()
+        time.sleep(0.02 if self.features.full else 0.01)  # lets the sink fill up
+
+    def _collect(self, max_outputs=math.inf):
         """Record the outputs and dead letters that have arrived, and replay the poison. Return whether any was new."""
         ledger = self.ledger
         known = len(ledger.outputs) + len(ledger.dead)
-        while (message := self._sink.receive_no_wait()) is not None:
+        while max_outputs and (message := self._sink.receive_no_wait()) is not None:
+            max_outputs -= 1
             properties = message.properties
             ledger.outputs[Item(properties["service"], properties["item"])].append(properties["call"])
             if leaked := [name for name in properties if name.startswith("jmsish_")]:
@@ -281,6 +335,10 @@ class System:
         else:
             ledger.check_outputs(may_repeat=not self._is_transacted and features.faults is not None)
         is_serial = features.concurrency == 1 or features.source in ("topic", "durable")
+        if features.successor == "events":  # two workers keep only a group's order, and only if the broker helps
+            if self._server is not None or features.broker == "rabbitmq":
+                return
+            is_serial = False
         survives_faults = not features.faults or (is_serial and not has_cuts and self._server is None)
         # Each unit has its own transacted consumer, and by default Broker-J spreads a group over all of them.
         if not is_serial and self._server is not None and self._server.name == "broker-j":

@@ -5,7 +5,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 
-from tests.generated.accounting.features import Features, cover_pairs, pairs_of, possible_pairs
+from tests.generated.accounting.features import FEATURES, Features, cover_pairs, pairs_of, possible_pairs
 from tests.generated.accounting.system import run
 
 SYSTEMS = cover_pairs()
@@ -15,6 +15,13 @@ TESTED = [each if each in STORMS else Features(**vars(each) | {"storm": False}) 
 # The same goes for incidents, of which each runs once here.
 INCIDENTS = list({each.incident: each for each in TESTED if each.concurrency > 1}.values())
 TESTED = [each if each in INCIDENTS else Features(**vars(each) | {"incident": None}) for each in TESTED]
+# Back pressure and long jobs are hardest on a shared commit, which no pair of features selects. A freeze is too long.
+PLAIN = {name: values[0] for name, values in FEATURES.items()} | {"database": None, "seed": 0}
+SHARED = PLAIN | {"batch_size": "shared", "concurrency": 3, "full": "trickle"}
+TESTED = [Features(**vars(each) | {"back_pressure": None}) for each in TESTED] + [
+    Features(**SHARED | {"successor": "lines", "back_pressure": "slow_stop"}),
+    Features(**SHARED | {"successor": "events", "back_pressure": "paused_message", "api": "coroutines"}),
+]
 QUICK = [each for each in TESTED if not (each.storm or each.incident)][:1]  # the others are marked as slow
 
 
