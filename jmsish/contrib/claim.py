@@ -96,11 +96,11 @@ class Claim:
     def insert(self, sql: SQL) -> None:
         """Insert the claim. This waits for a concurrent copy, and violates the primary key if that copy commits."""
         if sql.vendor == "postgresql":
-            statement = _format(sql, f"{_INSERT} RETURNING txid_current(), {POSTGRESQL_SETTINGS}")
+            statement = format_statement(sql, f"{_INSERT} RETURNING txid_current(), {POSTGRESQL_SETTINGS}")
             ((self._transaction, *settings),) = sql.query(statement, key=self.key, token=self._token)
             self.settings = parse_postgresql_settings(settings)
         else:
-            sql.execute(_format(sql, _INSERT), key=self.key, token=self._token)
+            sql.execute(format_statement(sql, _INSERT), key=self.key, token=self._token)
 
     def resolve_conflict(self, sql: SQL, error: BaseException) -> bool:
         """Examine the row that made ``insert`` raise ``error``. Call this after a rollback, and commit afterwards.
@@ -112,14 +112,14 @@ class Claim:
             PartlyCommitted: Another attempt's claim has been committed. That attempt may still be running, and needs
                 the claim as its own proof, so only a replay removes it.
         """
-        found = _read_expiry(sql, self.key)
+        found = read_expiry(sql, self.key)
         if found is None:
             raise error  # another constraint has failed, or the row has just been deleted
         if found not in _TOKENS:
             return True
         if not self._is_replay:
             raise PartlyCommitted
-        if not sql.execute(_format(sql, _DELETE), key=self.key, token=found):
+        if not delete_claim(sql, self.key, found):
             raise error
         return False
 
@@ -128,13 +128,14 @@ class Claim:
         values = {"key": self.key, "expires_at": self._expires_at}
         if sql.vendor == "postgresql":
             statement = _CONFIRM_ON_POSTGRESQL if self._token in _TOKENS else _IS_SAME_TRANSACTION
-            rows = sql.query(_format(sql, statement, self.settings), **values, transaction=self._transaction)
+            rows = sql.query(format_statement(sql, statement, self.settings), **values, transaction=self._transaction)
             self._is_confirmed = bool(rows)
             self.has_seen_other_settings = any(parse_postgresql_settings(row) != self.settings for row in rows)
         elif self._token in _TOKENS:
-            self._is_confirmed = sql.execute(_format(sql, _CONFIRM, self.settings), **values, token=self._token) != 0
+            statement = format_statement(sql, _CONFIRM, self.settings)
+            self._is_confirmed = sql.execute(statement, **values, token=self._token) != 0
         else:
-            self._is_confirmed = _read_expiry(sql, self.key, self.settings) == self._token
+            self._is_confirmed = read_expiry(sql, self.key, self.settings) == self._token
         return self._is_confirmed
 
     def withdraw(self, sql: SQL) -> bool:
@@ -142,16 +143,26 @@ class Claim:
         if self._is_confirmed and self._token not in _TOKENS:
             return False  # only the inbox's own commit can have kept it
         # Read first: a DELETE would wait for a concurrent copy that holds the key by now.
-        if _read_expiry(sql, self.key, self.settings) != self._token:
+        if read_expiry(sql, self.key, self.settings) != self._token:
             return False
         with suppress(Exception):  # the proof stands, and a replay removes a claim that is left
-            sql.execute(_format(sql, _DELETE, self.settings), key=self.key, token=self._token)
+            delete_claim(sql, self.key, self._token, self.settings)
         return True
+
+
+def is_claim(expires_at: int) -> bool:
+    """Return whether a row's ``expires_at`` is a token, and not a time."""
+    return expires_at in _TOKENS
+
+
+def delete_claim(sql: SQL, key: str, token: int, settings: Settings | None = None) -> bool:
+    """Delete a claim, and return whether it was there."""
+    return sql.execute(format_statement(sql, _DELETE, settings), key=key, token=token) != 0
 
 
 def has_record(sql: SQL, key: str) -> bool:
     """Return whether a message with this key has been handled."""
-    found = _read_expiry(sql, key)
+    found = read_expiry(sql, key)
     return found is not None and found not in _TOKENS
 
 
@@ -160,7 +171,7 @@ def may_update(sql: SQL) -> bool:
     if sql.vendor == "postgresql":  # where a denied statement would end the transaction
         return bool(sql.query(_MAY_UPDATE_ON_POSTGRESQL, table=quote_table(sql, "jmsish_inbox"))[0][0])
     try:
-        sql.execute(_format(sql, _UPDATE_NOTHING))
+        sql.execute(format_statement(sql, _UPDATE_NOTHING))
     except Exception as error:
         if not is_denied_by_mysql(error):
             raise
@@ -168,12 +179,12 @@ def may_update(sql: SQL) -> bool:
     return True
 
 
-def _read_expiry(sql: SQL, key: str, settings: Settings | None = None) -> int | None:
-    rows = sql.query(_format(sql, _READ, settings), key=key)
+def read_expiry(sql: SQL, key: str, settings: Settings | None = None) -> int | None:
+    rows = sql.query(format_statement(sql, _READ, settings), key=key)
     return int(rows[0][0]) if rows else None
 
 
-def _format(sql: SQL, statement: str, settings: Settings | None = None) -> str:
+def format_statement(sql: SQL, statement: str, settings: Settings | None = None, **parts: str) -> str:
     """Fill in the names. With ``settings``, the table is the one that those led to."""
     table = settings.inbox if settings is not None and not sql.schema else None
-    return statement.format(table=table or quote_table(sql, "jmsish_inbox"), key=sql.quote("key"))
+    return statement.format(table=table or quote_table(sql, "jmsish_inbox"), key=sql.quote("key"), **parts)

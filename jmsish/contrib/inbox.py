@@ -2,6 +2,8 @@
 
 The middleware first inserts the message's key, in the transaction that the handler then uses. The primary key makes a
 second copy wait for that transaction, and fail if it commits. ``claim`` has that record's statements and checks.
+
+A list of messages is one attempt with one transaction, whose records are those of ``list_claim``.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ import hashlib
 import json
 import logging
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -20,12 +22,13 @@ from typing_extensions import Self
 from jmsish._util.harness import harnesses
 from jmsish._util.time import monotonic
 from jmsish.app.bookkeeping import is_replayed, read_original_id
-from jmsish.app.context import ListenerContext, ListenerFacts, Outcome
+from jmsish.app.context import ListenerContext, ListenerFacts, MessageList, Outcome
 from jmsish.app.handlers import create_reply
 from jmsish.app.log_fields import create_log_fields
 from jmsish.app.middleware import InboxMiddleware
 from jmsish.app.policy import DependencyDown
 from jmsish.contrib.claim import Claim, PartlyCommitted, may_update
+from jmsish.contrib.list_claim import ListClaim
 from jmsish.contrib.rows import create_row
 from jmsish.contrib.sql import SQL, find_table_without_transactions
 from jmsish.contrib.storage import State, describe_error, real_milliseconds
@@ -39,7 +42,8 @@ _log = logging.getLogger("jmsish.app")
 DEFAULT_RETENTION = 7 * 24 * 3600.0
 
 _TABLE_CHECK_INTERVAL = 60.0
-_IN_USE, _PARTLY_COMMITTED = "jmsish.inbox", "jmsish.inbox.partly_committed"  # keys of ListenerContext.state
+# Keys of ListenerContext.state
+_IN_USE, _PARTLY_COMMITTED, _WHOLE_LIST = "jmsish.inbox", "jmsish.inbox.partly_committed", "jmsish.inbox.whole_list"
 _WRITE = re.compile(
     r"\s*(/\*.*?\*/\s*|--.*?\n\s*)?(WITH\s.*?[()]\s*)?(INSERT|UPDATE|DELETE|MERGE|REPLACE)\s", re.IGNORECASE | re.DOTALL
 )
@@ -70,6 +74,7 @@ class Inbox(InboxMiddleware):
         self._warnings: set[str] = set()
         self._selectors: dict[object, str | None] = {}
         self._switching_listeners: set[object] = set()
+        self._committed_lists = CommittedLists()
 
     def with_key(self, key: Callable[[Message], str | int | UUID | None]) -> Self:
         """Return an inbox that recognises a repeat by something other than the message ID.
@@ -113,8 +118,9 @@ class Inbox(InboxMiddleware):
                 f"the listeners on {destination} share their inbox records, so only one gets each message: "
                 "name a subscription"
             )
-        parts = str(destination), subscription, self._read_key(context)
-        key, earlier_key = inbox_key(*parts), None
+        # Outer middleware may call again, after the first call has left out the repeats.
+        messages = context.state.get(_WHOLE_LIST, context._list.messages) if context._list else [context._message]
+        message_keys = [self._read_key(message, destination) for message in messages]
         client_id = listener.client_id if subscription else None
         is_typed = self._key is not None and listener.shares_consumer
         if self._key is not None:
@@ -124,22 +130,34 @@ class Inbox(InboxMiddleware):
                     f"listeners on {destination} with different selectors share their inbox keys, so one skips what "
                     "another has handled under the same key: use type=, or make the keys differ"
                 )
+        source = str(destination), subscription
+        keys = [inbox_key(*source, each) for each in message_keys]
+        earlier_keys: Sequence[str | None] = [None] * len(keys)
         if client_id is not None or is_typed:  # jmsish 0.2.0 had no such scope, and its records may still be there
-            key, earlier_key = inbox_key(*parts, client_id, listener.type if is_typed else None), key
+            earlier_keys = keys
+            keys = [inbox_key(*source, each, client_id, listener.type if is_typed else None) for each in message_keys]
+        if context._list is not None and (error := self._committed_lists.take_error(keys)) is not None:
+            context.state[_PARTLY_COMMITTED] = error
+            raise error
         # A later attempt of a replayed message could find the claim that the replay itself has left.
-        is_replay = context.attempt == 1 and is_replayed(context._message, destination)
-        claim = Claim(key, real_milliseconds() + int(retention * 1000), is_replay)
-        return Attempt(context, claim, earlier_key, self._warn_once, self._switching_listeners)
+        pairs = list(zip(keys, messages, strict=True))
+        replayed = {key for key, message in pairs if context.attempt == 1 and is_replayed(message, destination)}
+        expires_at = real_milliseconds() + int(retention * 1000)
+        if len(keys) == 1:
+            claim = Claim(keys[0], expires_at, is_replay=bool(replayed))
+            return Attempt(context, claim, earlier_keys[0], self._warn_once, self._switching_listeners)
+        claims = ListClaim(dict(zip(keys, earlier_keys, strict=True)), expires_at, replayed)
+        return ListAttempt(context, claims, pairs, self._warn_once, self._switching_listeners, self._committed_lists)
 
     def _warn_once(self, text: str) -> None:
         if text not in self._warnings:
             self._warnings.add(text)
             _log.warning("%s", text)
 
-    def _read_key(self, context: ListenerContext) -> str:
-        message = context._message  # as it arrived: outer middleware may change context.message
+    def _read_key(self, message: Message, destination: Destination | None) -> str:
+        """Return the key of a message as it arrived. Outer middleware may have changed ``context.message``."""
         if self._key is None:
-            if not (message_id := read_original_id(message, context.destination)):
+            if not (message_id := read_original_id(message, destination)):
                 raise DeadLetter("the inbox needs a message ID: have the sender set one, or use inbox.with_key()")
             return message_id
         key: object = self._key(copy.copy(message))
@@ -255,7 +273,11 @@ class Attempt:
         """Let a test harness lose the commit, which raises. Call this after the transaction's last statement."""
         if harnesses:
             for harness in list(harnesses.values()):
-                harness.before_database_commit(self.context, self.claim.key)
+                harness.before_database_commit(self._get_handled())
+
+    def _get_handled(self) -> dict[str, Message]:
+        """Return the messages that the handler gets, by key."""
+        return {self.claim.key: self.context._message}
 
     def record_commit(self, result: object) -> None:
         self.context._outcome = Outcome(result, is_repeat=False)
@@ -263,22 +285,26 @@ class Attempt:
 
     def record_repeat(self, found_key: str) -> None:
         self.context._outcome = Outcome(None, is_repeat=True)
+        self._log_repeat(self.context._message, is_earlier=found_key == self.earlier_key)
+
+    def _log_repeat(self, message: Message, is_earlier: bool) -> None:
         text = "skipping message %s from %s: it has been handled"
         level = logging.INFO
-        if found_key == self.earlier_key:
+        if is_earlier:
             level, text = logging.WARNING, text + ", according to a record that names no client ID or type"
-        self._log(level, text)
+        self._log(level, text, message)
 
     def run_hook(self, hook: Callable[[], object]) -> None:
         """Call an application's after-commit hook. The message has succeeded, whatever the hook does."""
         try:
             hook()
         except Exception as error:
-            self._log(logging.ERROR, "a hook failed after the database had committed message %s from %s", error)
+            text = "a hook failed after the database had committed message %s from %s"
+            self._log(logging.ERROR, text, self.context._message, error)
 
-    def _log(self, level: int, text: str, error: Exception | None = None) -> None:
+    def _log(self, level: int, text: str, message: Message, error: Exception | None = None) -> None:
         """Log a text that has placeholders for the message's ID and destination."""
-        context, message = self.context, self.context._message
+        context = self.context
         fields = create_log_fields(context._listener.name, context.destination, message, context.attempt)
         _log.log(level, text, message.jms_message_id, context.destination, exc_info=error, extra=fields)
 
@@ -300,6 +326,101 @@ class Attempt:
             if not _is_temporary(destination)
         ]
         return rows, result
+
+
+class ListAttempt(Attempt):
+    """What the inbox stores for one call of a handler with several messages.
+
+    Args:
+        messages: The messages as they arrived, in order, each after its key.
+    """
+
+    claim: ListClaim
+
+    def __init__(
+        self,
+        context: ListenerContext,
+        claim: ListClaim,
+        messages: list[tuple[str, Message]],
+        warn_once: Callable[[str], None],
+        switching_listeners: set[object],
+        committed_lists: CommittedLists,
+    ) -> None:
+        super().__init__(context, claim, None, warn_once, switching_listeners)
+        assert context._list is not None
+        self._list: MessageList = context._list
+        self._messages = messages
+        self._committed_lists = committed_lists
+        self._handled: dict[str, Message] = {}
+        self._repeats: list[tuple[str, Message]] = []
+
+    def __exit__(self, _class: object, error: BaseException | None, _traceback: object) -> None:
+        super().__exit__(_class, error, _traceback)
+        if error is not None and self.context._outcome is None:  # nothing has been skipped
+            self._list.messages = [message for _, message in self._messages]
+        if isinstance(error, PartlyCommitted) and self.has_begun_handler:
+            self._committed_lists.add((key for key, _ in self._messages if key in self._handled), error.__cause__)
+
+    def insert_claim(self, sql: SQL) -> None:
+        super().insert_claim(sql)
+        self._leave_out_repeats()
+
+    def _get_handled(self) -> dict[str, Message]:
+        return self._handled
+
+    def _leave_out_repeats(self) -> None:
+        for key, message in self._messages:
+            if key in self.claim.keys and key not in self._handled:
+                self._handled[key] = message
+            else:
+                self._repeats.append((key, message))
+        if self._repeats:
+            context = self.context
+            context.state.setdefault(_WHOLE_LIST, self._list.messages)
+            # The list keeps this result, so a send inherits nothing from a repeat that outer middleware has seen.
+            self._list.read_records(context.destination, context._listener.retry_queue)
+        self._list.messages = list(self._handled.values())
+
+    def record_commit(self, result: object) -> None:
+        super().record_commit(result)
+        self._log_repeats()  # only now, because the halves of a failed list would find them again
+
+    def record_repeat(self, found_key: str) -> None:
+        self.context._outcome = Outcome(None, is_repeat=True)
+        self._leave_out_repeats()
+        self._log_repeats()
+
+    def _log_repeats(self) -> None:
+        for key, message in self._repeats:
+            self._log_repeat(message, is_earlier=key in self.claim.found_earlier)
+
+
+class CommittedLists:
+    """The messages of lists whose handler has committed the inbox's transaction, until each is alone.
+
+    Their claims alone would not get all of them dead-lettered. A replayed message would delete its claim, and the
+    claims of a user who may not update look like records.
+    """
+
+    def __init__(self) -> None:
+        self._errors: dict[str, list[BaseException | None]] = {}  # by key, with one entry for each copy
+
+    def add(self, keys: Iterable[str], error: BaseException | None) -> None:
+        """Record the messages of a list, and the error with which its attempt ended."""
+        for key in keys:
+            self._errors.setdefault(key, []).append(error)
+
+    def take_error(self, keys: list[str]) -> PartlyCommitted | None:
+        """Return the error that splits a list with such a message, or dead-letters that message and forgets it."""
+        for key in keys:
+            if errors := self._errors.get(key):
+                cause = errors[-1]
+                if len(keys) == 1:
+                    del errors[-1:]
+                    if not errors:
+                        self._errors.pop(key, None)
+                return PartlyCommitted(cause)
+        return None
 
 
 def _is_temporary(destination: Destination) -> bool:

@@ -30,6 +30,10 @@ class SQL(Protocol):
         """Run a statement, and return its rows."""
 
 
+class OneOff(str):
+    """A statement whose text will not recur. In a cache, it would only displace the application's statements."""
+
+
 def escape_colons(text: str) -> str:
     return text.replace(":", "\\:")
 

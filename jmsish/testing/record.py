@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import Literal
 from weakref import WeakValueDictionary
 
-from jmsish.app.context import ListenerContext
 from jmsish.app.job import Job
 from jmsish.app.policy import Action, Cause, CommitLost, Decision, Failure, summarize_error
 from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
+from jmsish.message import Message
 from jmsish.testing.timeline import Timeline, fingerprint
 
 Fault = Literal["none", "before_commit", "after_commit", "duplicate"]
@@ -92,18 +92,24 @@ class Record:
         remark = " The harness causes these losses, which the log reports as real ones." if self.has_lost_commit else ""
         return f"Fault {self.fault}: {_EXPLANATIONS[self.fault]}.{remark}\n{self.timeline.render()}"
 
-    def before_database_commit(self, context: ListenerContext, key: str) -> None:
-        """Lose the first commit of each message that one of this harness's workers handles under the inbox."""
-        job = self._jobs.get(id(context._message))
-        if self.fault != "before_commit" or job is None:
+    def before_database_commit(self, messages: dict[str, Message]) -> None:
+        """Lose the first commit of each message that one of this harness's workers handles under the inbox.
+
+        Args:
+            messages: The messages of the transaction, by their inbox keys. One loss counts for all of a list.
+        """
+        if self.fault != "before_commit":
             return
+        jobs = {key: job for key, message in messages.items() if (job := self._jobs.get(id(message))) is not None}
         # Listeners with separate databases can have the same key, and so can a message and its later correction.
-        commit = job.listener.name, key, fingerprint(job.delivery.payload)
-        if commit not in self._lost_commits:
-            self._lost_commits.add(commit)
+        commits = {(job.listener.name, key, fingerprint(job.delivery.payload)) for key, job in jobs.items()}
+        if not commits <= self._lost_commits:
+            self._lost_commits |= commits
             self.has_injected = True
-            self._add(job, f"is handled by {_describe_attempt(job)}")
-            self.timeline.add(f"FAULT: the database's commit of {self.timeline.name(job.delivery.payload)} is lost")
+            for job in jobs.values():
+                self._add(job, f"is handled by {_describe_attempt(job)}")
+            names = ", ".join(self.timeline.name(job.delivery.payload) for job in jobs.values())
+            self.timeline.add(f"FAULT: the database's commit of {names} is lost")
             raise CommitLost("the test harness's fault before_commit has lost the database's commit")
 
     # For the workers

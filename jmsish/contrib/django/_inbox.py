@@ -17,6 +17,7 @@ from jmsish.contrib.django.connections import call_with_blame, discard_connectio
 from jmsish.contrib.django.sql import ConnectionSQL
 from jmsish.contrib.django.transactions import wake_on_commit
 from jmsish.contrib.inbox import Attempt, Inbox, is_write
+from jmsish.contrib.list_claim import ClaimAgain
 from jmsish.contrib.rows import split_rows
 from jmsish.contrib.storage import State
 
@@ -25,7 +26,7 @@ _OUTBOX_INSERT = re.compile(r'INSERT INTO ["`]jmsish_outbox["`]')
 
 
 class _Conflict(Exception):
-    """Leaves the transaction whose claim has violated a constraint. That error is the argument."""
+    """Leaves the transaction whose claim has met another row or transaction. That error is the argument."""
 
 
 class _EarlierRecord(Exception):
@@ -103,7 +104,7 @@ def _call_in_transaction(database: str, attempt: Attempt, call_next: Callable[[]
     with transaction.atomic(database):
         try:
             attempt.insert_claim(sql)
-        except IntegrityError as error:
+        except (IntegrityError, ClaimAgain) as error:
             raise _Conflict(error) from error
         if attempt.earlier_key is not None and has_record(sql, attempt.earlier_key):
             raise _EarlierRecord(attempt.earlier_key)

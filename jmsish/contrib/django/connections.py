@@ -62,6 +62,8 @@ class ConnectionManager:
         finally:
             self._close_after_message()
 
+    vars(manage_connections)["takes_lists"] = True
+
     def release_connections(self, context: ListenerContext, error: Exception | None) -> None:
         """Close what the project's observers have opened or broken, since they run outside the middleware."""
         _close_with_thread()

@@ -42,3 +42,16 @@ def execute(
         schema = original
         options["schema_translate_map"] = {None: original}
     return access.store(partial(run, execution_options=options), schema, returns_id)
+
+
+def execute_before_commit(
+    connection: Connection, access: TableAccess, statement: Any, *arguments: Any, **keywords: Any
+) -> Any:
+    """Stand in for ``execute`` on PostgreSQL, and save the round trip that releases a savepoint.
+
+    The commit releases it anyway, and the claim's confirmation fails wherever the release would. After a switch, the
+    release may be what ends the handler's read-only mode.
+    """
+    if isinstance(statement, ReleaseSavepointClause) and not access.may_have_switched:
+        return None
+    return execute(connection, access, statement, *arguments, **keywords)

@@ -17,7 +17,7 @@ from sqlalchemy.exc import DBAPIError, InvalidRequestError, UnboundExecutionErro
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
-from jmsish.contrib.inbox import Attempt
+from jmsish.contrib.inbox import Attempt, ListAttempt
 from jmsish.contrib.rows import split_rows
 from jmsish.contrib.sqlalchemy import handler_connection, tables
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
@@ -206,6 +206,8 @@ class HandlerSession:
             finish()
             return result
         self._finish = finish
+        if isinstance(attempt, ListAttempt) and connection.dialect.name == "postgresql":
+            vars(connection)["execute"] = partial(handler_connection.execute_before_commit, connection, attempt.access)
         try:
             session.commit()
         except DBAPIError:

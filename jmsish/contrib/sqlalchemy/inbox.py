@@ -27,6 +27,7 @@ from jmsish.contrib.database_errors import (
     iterate_causes,
 )
 from jmsish.contrib.inbox import Attempt, Inbox
+from jmsish.contrib.list_claim import ClaimAgain
 from jmsish.contrib.sql import SQL
 from jmsish.contrib.sqlalchemy import tables
 from jmsish.contrib.sqlalchemy.handler_session import SESSION_OPTIONS, HandlerSession
@@ -241,7 +242,7 @@ def _insert_claim(connection: Connection, sql: SQL, attempt: Attempt) -> str | N
         try:
             attempt.insert_claim(sql)
             break
-        except IntegrityError as error:
+        except (IntegrityError, ClaimAgain) as error:
             connection.rollback()
             if attempt.claim.resolve_conflict(sql, error):
                 return attempt.claim.key

@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, CursorResult, text
 
+from jmsish.contrib.sql import OneOff
 from jmsish.contrib.sqlalchemy.tables import MYSQL, outbox
 
 NO_STREAMING: dict[str, Any] = {"stream_results": False, "yield_per": None}
@@ -28,8 +29,14 @@ class ConnectionSQL:
         return self._connection.dialect.identifier_preparer.quote(name)
 
     def execute(self, statement: str, /, **values: object) -> int:
-        with self._connection.execute(_parse(statement), values, execution_options=NO_STREAMING) as result:
+        with self._run(statement, values) as result:
             return result.rowcount
 
     def query(self, statement: str, /, **values: object) -> Sequence[Sequence[Any]]:
-        return self._connection.execute(_parse(statement), values, execution_options=NO_STREAMING).all()
+        return self._run(statement, values).all()
+
+    def _run(self, statement: str, values: dict[str, object]) -> CursorResult[Any]:
+        if isinstance(statement, OneOff):
+            options = {**NO_STREAMING, "compiled_cache": None}
+            return self._connection.execute(text(statement), values, execution_options=options)
+        return self._connection.execute(_parse(statement), values, execution_options=NO_STREAMING)

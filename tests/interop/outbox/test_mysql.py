@@ -12,6 +12,7 @@ from tests.interop.outbox.mysql import MariaDB, MySQL
 from tests.support.app import take_bodies, wait_for
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject, run_django_cases
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
+from tests.support.scenarios.outbox.inbox_list_scenarios import MySQLListScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import MySQLInboxScenarios
 from tests.support.scenarios.outbox.server_scenarios import MySQLRelayScenarios
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, ServerSessionScenarios
@@ -27,6 +28,8 @@ QUICK = (
     "test_uncommitted_inbox_record_does_not_hold_up_the_expiry",
     "test_deadlock_costs_no_second_copy",
     "test_repeat_is_skipped",
+    "test_repeats_are_left_out_of_a_list_and_logged",
+    "test_list_commits_while_an_unrelated_one_is_running",
     "test_real_deadlock_costs_no_attempt",
     "test_server_that_becomes_read_only_during_a_handler_costs_no_attempt",
     "test_swallowed_deadlock_does_not_acknowledge_a_rolled_back_message",
@@ -70,9 +73,8 @@ class TestQuickly:
 
 
 for name in QUICK:
-    (owner,) = (
-        each for each in (MySQLRelayScenarios, MySQLInboxScenarios, MySQLTransactionScenarios) if hasattr(each, name)
-    )
+    owners = MySQLRelayScenarios, MySQLInboxScenarios, MySQLTransactionScenarios, MySQLListScenarios
+    (owner,) = (each for each in owners if hasattr(each, name))
     setattr(TestQuickly, name, getattr(owner, name))
 
 
@@ -88,6 +90,16 @@ class TestRelay(MySQLRelayScenarios):
 @pytest.mark.slow
 class TestInbox(MySQLInboxScenarios):
     pass
+
+
+@pytest.mark.slow
+class TestLists(MySQLListScenarios):
+    @pytest.fixture(params=["pymysql", "asyncmy"])
+    def project(self, database_server, request):
+        pytest.importorskip(request.param)
+        url, is_async = database_server.create_database(), request.param == "asyncmy"
+        with closing(AsyncSQLAlchemyProject(url, "asyncmy") if is_async else SQLAlchemyProject(url)) as project:
+            yield project
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from tests.support.app import TIMEOUT, run_until, take_bodies, wait_for
 from tests.support.outbox.outages import DatabaseAddress, SilencingProxy
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject, run_django_cases
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
+from tests.support.scenarios.outbox.inbox_list_scenarios import PostgreSQLListScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import PostgreSQLInboxScenarios, create_billing, publish
 from tests.support.scenarios.outbox.server_scenarios import SHORT_TIMEOUT, PostgreSQLRelayScenarios
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, ServerSessionScenarios
@@ -41,6 +42,8 @@ QUICK_IN_DJANGO = (
     "test_tenant_that_outer_middleware_selects",
     "test_pool_that_is_too_small_is_warned_of_and_reported",
     "test_handlers_without_the_inbox_survive_an_outage",
+    "test_repeats_are_left_out_of_a_list",
+    "test_list_costs_a_fixed_number_of_statements",
 )
 """One case of each kind for which Django needs code or SQL of its own on PostgreSQL."""
 
@@ -63,6 +66,30 @@ class TestRelay(PostgreSQLRelayScenarios):
 
 class TestInbox(PostgreSQLInboxScenarios):
     pass
+
+
+class TestListsQuickly:
+    """The scenarios for which PostgreSQL has SQL of its own."""
+
+    watch_statements = PostgreSQLListScenarios.watch_statements
+    round_trips_of_savepoint = PostgreSQLListScenarios.round_trips_of_savepoint
+    test_repeats = PostgreSQLListScenarios.test_repeats_are_left_out_of_a_list_and_logged
+    test_statements = PostgreSQLListScenarios.test_list_costs_a_fixed_number_of_statements
+    test_early_commit = PostgreSQLListScenarios.test_early_commit_dead_letters_the_list_until_it_is_replayed
+    test_overlap = PostgreSQLListScenarios.test_overlapping_lists_wait_for_each_other_without_a_pause
+
+
+@pytest.mark.slow
+class TestLists(PostgreSQLListScenarios):
+    @pytest.fixture(params=["psycopg", "asyncpg", "psycopg2", "pg8000"])
+    def project(self, database, request):
+        driver = request.param
+        pytest.importorskip(driver)
+        is_async = driver == "asyncpg"
+        url = database if is_async else database.replace("psycopg", driver)
+        with closing(AsyncSQLAlchemyProject(url, driver) if is_async else SQLAlchemyProject(url)) as project:
+            yield project
+            project.sql("DROP TABLE jmsish_outbox, jmsish_inbox, jmsish_state")
 
 
 class TestTransactions(TenantScenarios, PostgreSQLTransactionScenarios):

@@ -203,6 +203,7 @@ def _to_async_middleware(middleware):
     async def call(context, call_next):
         return await greenlet_spawn(middleware, context, lambda: await_only(call_next()))
 
+    vars(call).update(vars(middleware))  # such as takes_lists
     return call
 
 

@@ -7,6 +7,7 @@ import django
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import DatabaseError, connection, transaction
+from django.db.backends.signals import connection_created
 from django.test import override_settings
 from shop.models import Invoice, Order
 
@@ -21,7 +22,13 @@ from tests.support.monitoring import scrape
 from tests.support.outbox.django_settings import URL
 from tests.support.outbox.outages import database_outage
 from tests.support.outbox.projects import Project
-from tests.support.scenarios.outbox import inbox_scenarios, relay_scenarios, server_scenarios, transaction_scenarios
+from tests.support.scenarios.outbox import (
+    inbox_list_scenarios,
+    inbox_scenarios,
+    relay_scenarios,
+    server_scenarios,
+    transaction_scenarios,
+)
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import publish, run_until
 from tests.support.scenarios.outbox.tenant_scenarios import TenantScenarios
@@ -134,6 +141,28 @@ TRANSACTION_SCENARIOS = {
     "postgresql": transaction_scenarios.PostgreSQLTransactionScenarios,
     "mysql": transaction_scenarios.MySQLTransactionScenarios,
 }
+LIST_SCENARIOS = {
+    "sqlite": inbox_list_scenarios.ListScenarios,
+    "postgresql": inbox_list_scenarios.PostgreSQLListScenarios,
+    "mysql": inbox_list_scenarios.MySQLListScenarios,
+}
+
+
+class TestLists(LIST_SCENARIOS[connection.vendor]):
+    round_trips_of_savepoint = 0 if ON_POSTGRESQL else 2
+
+    @contextmanager
+    def watch_statements(self, project, statements):
+        def record(execute, sql, *arguments):
+            statements.append(sql)
+            return execute(sql, *arguments)
+
+        def watch(connection, **_):
+            connection.execute_wrappers.append(record)
+
+        connection_created.connect(watch)
+        yield
+        connection_created.disconnect(watch)
 
 
 class TestTransactions(TRANSACTION_SCENARIOS[connection.vendor]):

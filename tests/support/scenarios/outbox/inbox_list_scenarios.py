@@ -1,0 +1,440 @@
+"""What the inbox promises a listener with `list_size`. Subclasses supply the fixture `project`.
+
+A message's body is also its ID, and the name of its effect.
+"""
+
+import uuid
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+import sqlalchemy
+
+import jmsish
+from jmsish.contrib import claim
+from jmsish.contrib.inbox import inbox_key
+from jmsish.testing import Harness
+from tests.support.app import TIMEOUT, take, wait_for
+from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
+from tests.support.scenarios.list_scenarios import spell
+from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
+from tests.support.scenarios.outbox.transaction_scenarios import (
+    WARNING,
+    MySQLTransactionScenarios,
+    PostgreSQLTransactionScenarios,
+    deadlock,
+)
+
+FAR_FUTURE = 9_000_000_000_000
+
+
+def key_of(name):
+    return inbox_key("queue://orders", None, f"ID:{name}")
+
+
+def send(broker, names, destination="orders"):
+    with jmsish.JMSTemplate(broker.url) as jms:
+        for name in names:
+            jms.send(destination, name, message_id=f"ID:{name}")
+
+
+def insert_row(project, key, expires_at=FAR_FUTURE):
+    project.sql("INSERT INTO jmsish_inbox VALUES (:key, :time)", key=key, time=expires_at)
+
+
+def create_store(project, url, act=lambda names, context: None, *, source="orders", middleware=None, **options):
+    """Return a worker that stores each name and sends an invoice for it, and the list of each of its calls."""
+    worker, calls = project.worker(url), []
+    options = {"list_size": 8, "backoff": 0.01, "max_attempts": 1} | options
+
+    @worker.listener(source, middleware=middleware or [project.inbox], **options)
+    def store(names: list[str], context):
+        calls.append(names)
+        project.execute(context, "INSERT INTO effects VALUES " + ", ".join(f"('{name}')" for name in names))
+        for name in names:
+            context.send("invoices", name)
+        act(names, context)
+
+    return worker, calls
+
+
+def store(project, broker, names, *arguments, **options):
+    """Handle a backlog, and return the worker's health and the calls."""
+    send(broker, names)
+    worker, calls = create_store(project, broker.url, *arguments, **options)
+    return run_until(worker, len(names)), spell(calls)
+
+
+def once(act):
+    """Return a function that acts only in the first call."""
+    pending = [act]
+    return lambda names, context: pending and pending.pop()(context)
+
+
+def commit_on_driver(project):
+    return lambda names, context: project.driver(context).commit()
+
+
+def replay(broker, count):
+    """Move the dead letters of an early commit back."""
+    letters = take(broker.url, "orders.dead", count)
+    assert all(WARNING in letter.properties["jmsish_error"] for letter in letters)
+    publish(broker, "orders", *letters)
+
+
+def takes_lists(middleware):
+    middleware.takes_lists = True
+    return middleware
+
+
+def skip_asyncio(project):
+    if isinstance(project, AsyncSQLAlchemyProject):
+        pytest.skip("this test's handlers would block the project's event loop")
+
+
+class ListScenarios:
+    round_trips_of_savepoint = 2
+
+    @contextmanager
+    def watch_statements(self, project, statements):
+        engine = getattr(project.app_engine, "sync_engine", project.app_engine)
+        sqlalchemy.event.listen(engine, "before_cursor_execute", lambda _, __, text, *___: statements.append(text))
+        yield
+
+    def test_repeats_are_left_out_of_a_list_and_logged(self, project, broker, caplog):
+        caplog.set_level("INFO", "jmsish.app")
+        send(broker, "b")
+        run_until(create_billing(project, broker), 1)
+
+        def check_messages(names, context):
+            assert [message.body for message in context.messages] == names
+
+        health, calls = store(project, broker, "bdacdb", check_messages)
+        assert (calls, health.skipped, project.effects, project.waiting) == ("dac", 3, list("abcd"), 4)
+        skips = [record for record in caplog.records if "it has been handled" in record.getMessage()]
+        assert [(each.levelname, each.jmsish_message_id) for each in skips] == [("INFO", f"ID:{n}") for n in "bdb"]
+
+    def test_ordinary_listener_honours_the_records_of_a_list(self, project, broker):
+        store(project, broker, "abc")
+        assert sorted(read_keys(project)) == sorted(map(key_of, "abc"))
+        assert project.sql("SELECT max(expires_at) FROM jmsish_inbox")[0] < FAR_FUTURE
+        send(broker, "cab")
+        assert run_until(create_billing(project, broker), 3).skipped == 3
+
+    def test_list_of_repeats_does_not_call_the_handler(self, project, broker):
+        store(project, broker, "ab")
+        health, calls = store(project, broker, "aba")
+        assert (calls, health.skipped, project.effects) == ("", 3, ["a", "b"])
+
+    def test_failed_list_leaves_nothing_and_logs_each_repeat_once(self, project, broker, caplog):
+        caplog.set_level("INFO", "jmsish.app")
+        insert_row(project, key_of("a"))
+
+        def fail_on_c(names, context):
+            assert "c" not in names
+
+        health, calls = store(project, broker, "abcd", fail_on_c)
+        assert (calls, health.skipped, health.dead_lettered) == ("bcd b cd c d", 1, 1)
+        assert (project.effects, project.waiting, len(read_keys(project))) == (["b", "d"], 2, 3)
+        assert caplog.text.count("it has been handled") == 1
+
+    def test_list_costs_a_fixed_number_of_statements(self, project, broker):
+        """These are the claims, the handler's insert, the confirmation and the sends, besides BEGIN and COMMIT."""
+        statements = []
+        with self.watch_statements(project, statements):
+            assert store(project, broker, "abcdefghijklmnop")[1] == "abcdefgh ijklmnop"
+        claims = [index for index, each in enumerate(statements) if "jmsish_inbox" in each and "INSERT" in each]
+        start = claims[-2 if project.vendor == "postgresql" else -1]
+        assert len(statements[start:]) == 4 + self.round_trips_of_savepoint, statements[start:]
+
+    @pytest.mark.slow
+    def test_list_of_a_thousand_with_repeats_and_earlier_keys(self, project, broker):
+        names = [f"{number:03}" for number in range(1000)]
+        inbox = project.inbox.with_key(lambda message: message.body)
+        url, source = f"{broker.url}?jms.clientID=c", "topic://orders"
+        insert_row(project, inbox_key(source, "s", "007"))
+        insert_row(project, inbox_key(source, "s", "008", "c", None))
+        options = {"subscription": "s", "durable": True, "list_size": 1000, "list_wait": TIMEOUT}
+        worker, calls = create_store(project, url, source=source, middleware=[inbox], **options)
+        with worker:
+            send(broker, names, source)
+            wait_for(lambda: worker.health.processed == 1000)
+        assert calls == [project.effects] == [names[:7] + names[9:]]
+
+    def test_record_of_an_earlier_release_is_honoured_in_a_list(self, project, broker, caplog):
+        url, source = f"{broker.url}?jms.clientID=c", "topic://orders"
+        insert_row(project, earlier := inbox_key(source, "s", "ID:b"))
+        options = {"subscription": "s", "durable": True, "list_size": 3, "list_wait": TIMEOUT}
+        worker, calls = create_store(project, url, source=source, **options)
+        with worker:
+            send(broker, "abc", source)
+            wait_for(lambda: worker.health.processed == 3)
+        assert (spell(calls), worker.health.skipped) == ("ac", 1)
+        assert set(read_keys(project)) == {earlier, *(inbox_key(source, "s", f"ID:{name}", "c", None) for name in "ac")}
+        assert caplog.text.count("according to a record that names no client ID") == 1
+
+    @pytest.mark.parametrize("keys", [{"c": None}, {}], ids=["missing", "raises"])
+    def test_message_without_a_key_is_dead_lettered_alone(self, project, broker, keys):
+        keys = keys | {"a": 1, "b": 2, "d": 1}
+        inbox = project.inbox.with_key(lambda message: keys[message.body])
+        health, calls = store(project, broker, "abcd", middleware=[inbox])
+        assert (calls, health.skipped, take(broker.url, "orders.dead")[0].body) == ("ab", 1, "c")
+
+    def test_early_commit_dead_letters_the_list_until_it_is_replayed(self, project, broker):
+        insert_row(project, key_of("r"))
+        health, calls = store(project, broker, "arbc", commit_on_driver(project))
+        assert (calls, health.dead_lettered, health.skipped, project.waiting) == ("abc", 3, 1, 0)
+        replay(broker, 3)
+        worker, calls = create_store(project, broker.url)
+        run_until(worker, 3)
+        assert (spell(calls), project.effects, project.waiting) == ("abc", list("aabbcc"), 3)
+
+    def test_early_commit_in_a_replay_is_not_repeated_by_the_halves(self, project, broker):
+        store(project, broker, "abc", commit_on_driver(project))
+        replay(broker, 3)
+        worker, calls = create_store(project, broker.url, commit_on_driver(project))
+        assert (run_until(worker, 3).dead_lettered, spell(calls)) == (3, "abc")
+
+    def test_claims_of_an_early_commit_outlast_the_process(self, project, broker):
+        store(project, broker, "abc", commit_on_driver(project))
+        take(broker.url, "orders.dead", 3)
+        assert all(map(claim.is_claim, project.sql("SELECT expires_at FROM jmsish_inbox")))
+        health, calls = store(project, broker, "abcd")  # as a crash before the dead letters would leave them
+        assert (calls, health.dead_lettered) == ("d", 3)
+        replay(broker, 3)
+        run_until(create_billing(project, broker), 3)
+        assert project.effects == list("aabbccd")
+
+    @pytest.mark.parametrize("ending", ["returns", "carries on"])
+    def test_rollback_on_the_driver_fails_the_list(self, project, broker, ending):
+        def roll_back(context):
+            project.driver(context).rollback()
+            if ending == "carries on":
+                with suppress(Exception):
+                    project.add_effect(context, "without a record")
+
+        health, calls = store(project, broker, "abcd", once(roll_back))
+        assert (calls, health.failures, project.effects, project.waiting) == ("abcd ab cd", 0, list("abcd"), 4)
+
+    def test_rollback_of_the_session_undoes_the_changes_of_the_whole_list(self, project, broker):
+        if not isinstance(project, SQLAlchemyProject):
+            pytest.skip("Django allows no rollback inside atomic")
+
+        def start_again(names, context):
+            context.state["db"].rollback()
+            project.add_effect(context, "kept")
+
+        assert store(project, broker, "abc", start_again)[1] == "abc"
+        assert (project.effects, len(read_keys(project))) == (["kept"], 3)
+
+    def test_sends_inherit_nothing_from_any_replayed_message(self, project, broker):
+        def fail(names, context):
+            raise KeyError
+
+        def forward(names, context):
+            for message in context.messages:
+                context.send("copies", message)
+                context.send("copies", "note", properties=dict(message.properties))
+
+        store(project, broker, "bc", fail)
+        send(broker, "a")
+        publish(broker, "orders", *take(broker.url, "orders.dead", 2))
+        worker, calls = create_store(project, broker.url, forward)
+        run_until(worker, 3)
+        with project.relay(broker.url):
+            copies = take(broker.url, "copies", 6)
+        assert (spell(calls), [each.body for each in copies[::2]]) == ("abc", list("abc"))
+        assert [name for each in copies for name in each.properties if name.startswith("jmsish_")] == []
+
+    def test_outer_middleware_may_call_again_and_only_it_sees_the_repeats(self, project, broker):
+        seen = []
+
+        @takes_lists
+        def retry(context, call_next):
+            seen.append([each.body for each in context.messages])
+            with suppress(ZeroDivisionError):
+                call_next()
+            call_next()
+            return call_next()
+
+        @takes_lists
+        def inner(context, call_next):
+            seen.append([each.body for each in context.messages])
+            return call_next()
+
+        insert_row(project, key_of("a"))
+        health, calls = store(project, broker, "ab", once(lambda _: 1 / 0), middleware=[retry, project.inbox, inner])
+        assert (spell(seen), calls, health.skipped, project.effects) == ("ab b b", "b b", 1, ["b"])
+        assert key_of("b") in read_keys(project)
+
+    def test_inner_middleware_that_retries_undoes_the_failed_call(self, project, broker):
+        @takes_lists
+        def retry(context, call_next):
+            with suppress(ZeroDivisionError):
+                return call_next()
+            return call_next()
+
+        assert store(project, broker, "ab", once(lambda _: 1 / 0), middleware=[project.inbox, retry])[1] == "ab ab"
+        assert (project.effects, project.waiting) == (["a", "b"], 2)
+
+    @pytest.mark.parametrize(("fault", "runs"), [("before_commit", 2), ("after_commit", 1), ("duplicate", 1)])
+    def test_list_takes_effect_once_under_each_fault_of_the_harness(self, project, fault, runs):
+        skip_asyncio(project)
+        with Harness(fault=fault) as harness:
+            worker, calls = create_store(project, harness.url, max_attempts=3)
+            for name in "abcd":
+                harness.send("orders", name)
+            harness.start(worker)
+            harness.wait_until_idle()
+        assert (calls[0], project.effects, project.waiting) == (list("abcd"), list("abcd"), 4)
+        assert "".join(map("".join, calls)) == "abcd" * runs  # one lost commit counts for the whole list
+
+
+class ServerListScenarios(ListScenarios):
+    def set_isolation(self, project, level):
+        if isinstance(project, SQLAlchemyProject) or project.vendor == "mysql":
+            return project.reconnect(isolation_level=level)
+        import psycopg
+
+        return project.reconnect(isolation_level=psycopg.IsolationLevel[level.replace(" ", "_")])
+
+    def test_outage_pauses_a_list(self, project, broker, outage):
+        worker, calls = create_store(project, broker.url, list_size=3, list_wait=TIMEOUT)
+        with worker:
+            with outage():
+                send(broker, "abc")
+                wait_for(lambda: "database" in (worker.health.problem or ""))
+            wait_for(lambda: worker.health.processed == 3)
+        assert (spell(calls), worker.health.failures, project.effects) == ("a bc", 0, list("abc"))
+
+    @pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+    def test_overlapping_lists_wait_for_each_other_without_a_pause(self, project, broker, level):
+        """Both lists stop at a key in the middle. In their order of arrival, each would hold what the other needs."""
+        skip_asyncio(project)
+        ServerListScenarios.set_isolation(self, project, level)
+        names = sorted("abcde", key=key_of)
+        blocker = f"INSERT INTO jmsish_inbox VALUES ('{key_of(names[2])}', {FAR_FUTURE})"
+        with ExitStack() as stack:
+            other_broker = stack.enter_context(jmsish.EmbeddedBroker())
+            first, first_calls = create_store(project, broker.url)
+            second, second_calls = create_store(project, other_broker.url)
+            send(broker, names)
+            send(other_broker, reversed(names))
+            with project.open_transaction(blocker) as rival:
+                stack.enter_context(first)
+                stack.enter_context(second)
+                wait_for(lambda: count_waiting_claims(project) == 2)
+                rival.commit()
+            wait_for(lambda: first.health.processed + second.health.processed == 10)
+        assert (first.health.paused, second.health.paused) == (0, 0)
+        assert sorted(spell(first_calls + second_calls)) == project.effects == sorted({*names} - {names[2]})
+
+    @pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE"])
+    def test_list_commits_while_an_unrelated_one_is_running(self, project, broker, level):
+        skip_asyncio(project)
+        ServerListScenarios.set_isolation(self, project, level)
+        insert_row(project, key_of("a"))
+        insert_row(project, inbox_key("queue://refunds", None, "ID:w"))
+        other, _ = create_store(project, broker.url, source="refunds")
+
+        def run_other(context):
+            send(broker, "wxyz", "refunds")
+            assert run_until(other, 4).paused == 0
+
+        health, calls = store(project, broker, "abcd", once(run_other))
+        assert (calls, health.paused, project.effects) == ("bcd", 0, list("bcdxyz"))
+
+    @pytest.mark.parametrize("switch", ["seen", "unseen"])
+    def test_handler_of_a_list_may_select_a_tenant(self, project, broker, switch):
+        if switch == "unseen" and isinstance(project, AsyncSQLAlchemyProject):
+            pytest.skip("the driver's cursor is asynchronous")
+        name, is_mysql = f"test_{uuid.uuid4().hex}", project.vendor == "mysql"
+        project.sql(f"CREATE SCHEMA {name}")
+        project.sql(f"CREATE TABLE {name}.jmsish_inbox (LIKE jmsish_inbox {'' if is_mysql else 'INCLUDING ALL'})")
+        statement = f"USE {name}" if is_mysql else f"SET search_path TO {name}"
+
+        def enter_tenant(names, context):
+            if switch == "seen":
+                project.execute(context, statement)
+            else:
+                project.driver(context).cursor().execute(statement)
+
+        health, _ = store(project, broker, "abcd", enter_tenant, list_size=2)
+        assert (health.failures, project.effects, project.waiting) == (0, list("abcd"), 4)
+        assert project.sql(f"SELECT count(*) FROM jmsish_inbox WHERE expires_at < {FAR_FUTURE}") == [4]
+        assert project.sql(f"SELECT count(*) FROM {name}.jmsish_inbox") == [0]
+
+    def test_user_who_may_only_insert_records_gets_whole_lists(self, project, broker, caplog):
+        def commit_x(names, context):
+            if "x" in names:
+                project.driver(context).commit()
+
+        with self.connect_without_update_and_delete(project):
+            health, calls = store(project, broker, "abcadexyz", commit_x, list_size=3)
+        assert (calls, health.skipped, health.dead_lettered) == ("abc de xyz", 1, 3)
+        assert caplog.text.count("grant UPDATE and DELETE") == 1
+
+
+def count_waiting_claims(project):
+    if project.vendor == "postgresql":
+        return len(project.sql("SELECT 1 FROM pg_locks WHERE NOT granted"))
+    return len(project.sql("SELECT 1 FROM information_schema.processlist WHERE info LIKE 'INSERT INTO %jmsish_inbox%'"))
+
+
+class PostgreSQLListScenarios(ServerListScenarios):
+    round_trips_of_savepoint = 1
+    connect_without_update_and_delete = PostgreSQLTransactionScenarios.connect_without_update_and_delete
+
+    def test_deadlock_pauses_a_list(self, project, broker):
+        def lose(context):
+            project.execute(context, "DO $$ BEGIN RAISE deadlock_detected; END $$")
+
+        health, calls = store(project, broker, "abc", once(lose))
+        assert (calls, health.failures, project.effects) == ("abc a bc", 0, list("abc"))
+
+    def test_swallowed_error_fails_the_list(self, project, broker):
+        def swallow(context):
+            with suppress(Exception):
+                project.execute(context, "SELECT 1 / 0")
+
+        assert (store(project, broker, "abcd", once(swallow))[1], project.effects) == ("abcd ab cd", list("abcd"))
+
+    @pytest.mark.parametrize("statement", ["SET LOCAL ROLE pg_monitor", "SET TRANSACTION READ ONLY"])
+    def test_handler_of_a_list_may_give_up_its_privileges(self, project, broker, statement):
+        assert store(project, broker, "abc", lambda names, context: project.execute(context, statement))[1] == "abc"
+        assert (project.effects, project.waiting) == (list("abc"), 3)
+
+
+class MySQLListScenarios(ServerListScenarios):
+    connect_without_update_and_delete = MySQLTransactionScenarios.connect_without_update_and_delete
+
+    def test_deadlock_pauses_a_list(self, project, broker):
+        def transfer(names, context):
+            if "a" in names:
+                project.execute(context, "UPDATE stock SET sold = sold + 1 WHERE id = 1")
+                provoke()
+                project.execute(context, "UPDATE stock SET sold = sold + 1 WHERE id = 2")
+
+        with deadlock(project) as provoke:
+            health, calls = store(project, broker, "abc", transfer)
+        assert (calls, health.failures, project.effects) == ("abc a bc", 0, list("abc"))
+
+    def test_implicit_commit_dead_letters_the_list(self, project, broker):
+        def create_table(names, context):
+            project.execute(context, "CREATE TABLE IF NOT EXISTS staging (n INT)")
+
+        health, calls = store(project, broker, "abc", create_table)
+        assert (calls, health.dead_lettered, project.effects) == ("abc", 3, list("abc"))
+
+    def test_uncommitted_record_is_not_taken_for_a_repeat_at_read_uncommitted(self, project, broker):
+        self.set_isolation(project, "READ UNCOMMITTED")
+        recorded, uncommitted = sorted("ab", key=key_of)
+        insert_row(project, key_of(recorded))
+        send(broker, "ab")
+        worker, calls = create_store(project, broker.url)
+        reading = "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'SELECT `key`%'"
+        blocker = f"INSERT INTO jmsish_inbox VALUES ('{key_of(uncommitted)}', {FAR_FUTURE})"
+        with project.open_transaction(blocker) as rival, worker:
+            wait_for(lambda: worker.health.processed or project.sql(reading))
+            rival.rollback()
+            wait_for(lambda: worker.health.processed == 2)
+        assert spell(calls) == uncommitted
