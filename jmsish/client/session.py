@@ -579,13 +579,15 @@ class ClientSession:
         controller = self.transaction()
         controller.orphaned = False
         consumers = self.consumers_of(controller.sources)
-        drain_timeout: OperationTimeoutError | None = None
+        drain_error: JMSError | None = None
         if controller.has_work:
             yield from self._finish_streamed_receives(controller)
             try:
                 yield from self._drain(consumers, self.connection.request_deadline())
-            except OperationTimeoutError as error:
-                drain_timeout = error  # Roll back anyway.
+            except JMSError as error:
+                if self.failure is not None or self.closed or isinstance(error, Interrupted):
+                    raise
+                drain_error = error  # A timeout or a failed consumer must not leave the work for a later commit.
             self.check()
         if controller.loss is not None:  # The broker has already rolled back.
             controller.loss = None
@@ -599,8 +601,8 @@ class ClientSession:
                 self._finish_requeue(consumers, self.deliveries.take_unacknowledged())
         else:
             self._finish_requeue(consumers)
-        if drain_timeout is not None:
-            raise drain_timeout
+        if drain_error is not None:
+            raise drain_error
 
     def _requeue_after_rollback(self, sources: Iterable[Hashable] = ()) -> Procedure[None]:
         """Requeue the unread messages from `sources`, so that they do not overtake the rolled-back ones.

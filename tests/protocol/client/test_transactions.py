@@ -11,6 +11,7 @@ from jmsish.codec.termini import Source
 from jmsish.engine.link import Link
 from jmsish.errors import (
     IllegalStateError,
+    JMSError,
     OperationTimeoutError,
     TransactionInDoubtError,
     TransactionRolledBackError,
@@ -340,6 +341,19 @@ def test_detach_during_the_commit_leaves_it_in_doubt(how: str) -> None:
     assert (caught.value.received, caught.value.sent) == ((2, 0) if how == "received" else (0, 1))
     peer.answer = lambda fail: ACCEPTED
     peer.run(session.commit())
+
+
+def test_detach_during_the_drain_does_not_prevent_the_rollback() -> None:
+    peer = Peer()
+    session, _ = received_two_of_five(peer)
+    peer.answers_drains = False
+    rollback = peer.begin(session.rollback())
+    last_link(peer).detach(closed=True, error=DETACH_FORCED)
+    peer.take_log()
+    with pytest.raises(JMSError, match="not wanted here"):
+        peer.run(rollback)
+    assert peer.take_log()[-2:] == ["rollback", "declare"]
+    peer.run(session.commit())  # The next transaction is unaffected.
 
 
 def test_detach_of_an_unused_link_does_not_affect_commit() -> None:
