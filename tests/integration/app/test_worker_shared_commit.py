@@ -267,12 +267,14 @@ def test_short_probe_ends_a_stall(app, monkeypatch):
     with open_site() as site:
         site.broker.declare_exchange("gate", type="fanout").bind(site.broker.declare_queue("behind").name)
         worker = app.Worker(site.url, timeout=2 * TIMEOUT)
-        forward(site, worker, send_also("gate/key", numbers(5)))
+        forward(site, worker, send_also("gate/key", numbers(100)))
         with worker:
             with site.broker.freeze("gate", max_hold=TIMEOUT):
-                site.send(*numbers(5))
+                site.send(*numbers(100))
                 wait_for(lambda: stalls)
-            assert sorted(take_bodies(site.url, "behind", 5)) == numbers(5)
+            # If the destination stayed silent, it would get only one message a second.
+            site.broker.queue("behind").wait_for_depth(100, timeout=TIMEOUT)
+        assert sorted(take_bodies(site.url, "behind", 100), key=int) == numbers(100)
 
 
 def record_calls(function, calls):
@@ -298,3 +300,33 @@ def test_observers_keep_their_threads(site):
             assert observed.acquire(timeout=TIMEOUT)
             wait_for(lambda: not worker.health.listeners[0].in_flight)
     assert len(threads) <= 3 and not any(thread.is_alive() for thread in threads)
+
+
+@pytest.mark.slow
+def test_unit_that_waits_for_room_goes_on_while_its_own_message_is_blocked(site, app, monkeypatch):
+    worker, full = app.Worker(site.url, timeout=2 * TIMEOUT), site.create_full_queue("block")
+    hold_commits(monkeypatch, lambda tickets: len(tickets) == 6)
+
+    def fill_the_last_places(body, context):
+        if body in ("4", "5"):  # each unit hands one of these over when there is no room
+            wait_for(lambda: len(worker._supervisor.units[0].subscriber.list_handed_over()) >= 4)
+            context.send(full, body)
+
+    forward(site, worker, fill_the_last_places, concurrency=2)
+    site.send(*numbers(10))
+    with worker:
+        try:
+            assert sorted(take_bodies(site.url, "out", 8)) == [*"01236789"]
+        finally:
+            site.broker.queue(full).purge()
+
+
+def test_redelivery_is_committed_before_its_unit_goes_on(site, app, monkeypatch):
+    """A crash in the next call would otherwise make it a suspect."""
+    worker = app.Worker(site.url)
+    batches = hold_commits(monkeypatch, lambda tickets: sum(ticket.done is not None for ticket in tickets) == 2)
+    forward(site, worker, concurrency=2)
+    site.send(*numbers(8))
+    site.fail_deliveries(1, count=2)
+    run_until(worker, processed=8)
+    assert sorted(batches[0]) == ["0", "1"]
