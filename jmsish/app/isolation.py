@@ -19,8 +19,9 @@ a single *turn*, which belongs to the first unit in the line.
     a suspect waits, or its call is overdue       offer          after ``timeout``, the turn passes to the next unit
     a suspect is committed, or its consumer ends  leave          the turn passes, to another source if any waits
 
-So a handler that is simply slow keeps the turn. ``timeout`` is the worker's. A suspect that has passed on the turn
-still occupies its unit, so with a concurrency of 1, only other listeners gain.
+A call is *overdue* once it has exceeded its ``time_limit``, or has waited for a silent database. It may then overlap
+with the next suspect's call. A handler that is simply slow keeps the turn. ``timeout`` is the worker's. A suspect that
+has passed on the turn still occupies its unit, so with a concurrency of 1, only other listeners gain.
 
 A suspect is kept apart from other suspects, not from all messages. Clear sources go on, and the other units of the
 suspect's source finish what they hold, retries included. A unit with a consumer of its own also gets the message for

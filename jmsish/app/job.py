@@ -81,7 +81,7 @@ class Job:
     variables: Context | None = None
     """The context variables of the latest attempt."""
     failure: Failure | None = None
-    """None = None | The latest failure, until the policy has decided what follows."""
+    """The latest failure, until the policy has decided what follows."""
     sends: list[OutgoingMessage] | None = None
     """The handler's sends that are not confirmed yet, or None if the handler has to run."""
     removal: Decision | None = None

@@ -30,7 +30,7 @@ class Redelivery(NamedTuple):
     max_held: int
     """How many redeliveries may be held at once, for as long as this is the latest message."""
     is_exclusive: bool = False
-    """Whether nothing else is handed out until the message's receiver has called `take_back` or has finished it."""
+    """Whether nothing else is handed out until the message's receiver has called `make_unread` or has finished it."""
     is_near_deletion: bool = False
     """Whether the receiver will dead-letter the message unhandled, which is too urgent to wait for its group."""
 
@@ -70,8 +70,8 @@ class Distributor:
         """The futures on which idle receivers wait, longest idle first."""
         self._handed_back: deque[Delivery] = deque()
         self._draining: Future[None] | None = None
-        """Completes when the poll or `take_back` that is using the link has ended."""
-        self._is_taking_back = False
+        """Completes when the poll or `make_unread` that is using the link has ended."""
+        self._is_making_unread = False
         self._groups: dict[object, deque[Delivery]] = {}
         """For each group that has an unfinished delivery, the deliveries that wait behind it."""
         self._group_of: dict[Delivery, object] = {}
@@ -168,7 +168,7 @@ class Distributor:
         return delivery
 
     def receive(self, arrival: Future[Delivery | None]) -> Procedure[Delivery | None]:
-        """Wait for a message on `arrival`, which must be a new future. Return None at a close, or after `take_back`."""
+        """Wait for a message on the new future `arrival`. Return None at a close, or after `make_unread`."""
         self._idle.append(arrival)
         self.replenish()
         try:
@@ -238,14 +238,14 @@ class Distributor:
         self.replenish()
         self._release_unneeded()
 
-    def take_back(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
+    def make_unread(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
         """Make `given_back` and the waiting messages unread again, and run `steps`, which release or reorder them.
 
         The idle receivers then get None, so that each checks again whether it may receive.
         """
-        return self._drain_alone(self._take_back(given_back, steps))
+        return self._drain_alone(self._make_unread(given_back, steps))
 
-    def _take_back(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
+    def _make_unread(self, given_back: Sequence[Delivery], steps: Procedure[None]) -> Procedure[None]:
         if self.is_closed:
             self._unfinished += given_back
             return
@@ -255,11 +255,11 @@ class Distributor:
         for delivery in deliveries:
             self._redeliveries.pop(delivery, None)
         self._held.mark_unread(deliveries)
-        self._is_taking_back = True
+        self._is_making_unread = True
         try:
             yield from steps
         finally:
-            self._is_taking_back = False
+            self._is_making_unread = False
             self._exclusive = None
             while self._idle:
                 self._idle.popleft().set_result(None)
@@ -292,7 +292,7 @@ class Distributor:
 
     def _take(self) -> Delivery | None:
         """Return the next delivery to hand out. Handed-back deliveries go first, then ready groups, then arrivals."""
-        if self.is_closed or self._exclusive is not None or self._is_taking_back:
+        if self.is_closed or self._exclusive is not None or self._is_making_unread:
             return None
         if self._handed_back:
             return self._handed_back.popleft()
@@ -374,7 +374,7 @@ class Distributor:
         largest = len(self._idle) + self.prefetch
         if link is None or link.credit + len(consumer.buffer) > largest - (largest >> 2):
             return
-        if self._exclusive is not None or self._is_taking_back or self.is_closed or consumer.drain.future is not None:
+        if self._exclusive is not None or self._is_making_unread or self.is_closed or consumer.drain.future is not None:
             return
         prefetch = consumer.redelivery.limit_prefetch(min(self.prefetch, self._budget.max_messages), False)
         window = self._limit_window(len(self._idle) + min(prefetch, self._room()))

@@ -84,7 +84,7 @@ class Receiver:
         return self._driver.call(distributor.join)
 
     async def receive(self) -> tuple[Message, Delivery] | None:
-        """Wait for a message. Only a ``DistributedReceiver`` returns None, after another unit's ``take_back``.
+        """Wait for a message. Only a ``DistributedReceiver`` returns None, after another unit's ``make_unread``.
 
         Raises:
             Abandoned: ``interrupt`` has been called, or the consumer has closed.
@@ -180,7 +180,7 @@ class Receiver:
 
     async def fetch_returned(self, delivery: Delivery) -> None:
         """Make a message unread again, and fetch the other returned messages, some of which may belong before it."""
-        await self._take_back([delivery], self.returned.fetch())
+        await self._make_unread([delivery], self.returned.fetch())
 
     async def stop_prefetching(self) -> None:
         """Stop reading ahead, and release the unread messages to other consumers where that is possible."""
@@ -206,12 +206,12 @@ class Receiver:
         """
         self.set_prefetch(0)
         self.returned.are_held &= self.returned.must_keep(suspect)
-        await self._take_back([] if is_kept else [suspect], self._release_unread())
+        await self._make_unread([] if is_kept else [suspect], self._release_unread())
         self._driver.flush()  # write the releases before the suspect's handler can kill the process
         if self._core.buffer and self._core.keeps_unread and not self.returned.are_held:
             raise Abandoned
 
-    async def _take_back(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
+    async def _make_unread(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
         """Make received messages unread again, and run ``steps``, which release or reorder the unread messages."""
         self._driver.call(self.held.mark_unread, deliveries)
         await self._driver.run(steps)
@@ -375,8 +375,8 @@ class DistributedReceiver(Receiver):
     async def stop_prefetching(self) -> None:
         self.set_prefetch(0)  # release nothing: the unread messages belong to all units
 
-    async def _take_back(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
-        await self._driver.run(self._distributor.take_back(deliveries, steps))
+    async def _make_unread(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
+        await self._driver.run(self._distributor.make_unread(deliveries, steps))
 
     def interrupt(self) -> None:
         self._driver.call(self._distributor.close)
@@ -427,7 +427,7 @@ class DistributedReceiver(Receiver):
 
         Those would otherwise be handled before the redeliveries, out of order.
         """
-        await self._take_back(deliveries, self._release_unread())
+        await self._make_unread(deliveries, self._release_unread())
 
     async def close(self, unfinished: Sequence[Delivery]) -> bool:
         """Leave the distributor. The last unit to leave closes the consumer, and releases what all units have left."""

@@ -55,8 +55,8 @@ class HandOver(Ticket):
     has_follow_up = False
     """Whether ``finish`` sends a reply or calls an observer."""
     done: Event | None = None
-    """Present if the unit waits. Set when the ticket is released or, unless ``is_careful``, when there is room."""
-    is_careful = False
+    """Present if the unit waits. Set when the ticket is released or, unless ``is_awaited``, when there is room."""
+    is_awaited = False
     """Whether the unit waits for the commit, and takes the job back after a failure."""
     error: Exception | None = None
     """Why the job was handed back."""
@@ -108,7 +108,7 @@ class SharedTransaction:
 
         Return False if the shared transaction has ended.
         """
-        if ticket.is_careful:
+        if ticket.is_awaited:
             ticket.done = Event()
         elif self.queue.is_full:
             ticket.done = Event()
@@ -307,7 +307,7 @@ class SharedTransaction:
         # Artemis takes the messages back. Their handlers run again on the redeliveries, and each is then committed
         # alone. The bundled broker leaves the messages held, so halving the batch finds the cause without any new call.
         if taken:
-            self.queue.bisect(list(set(batch).difference(taken)))
+            self.queue.bisect([ticket for ticket in batch if ticket not in taken])
             await receiver.forget_taken_back([ticket.job.delivery for ticket in taken])
             self._release(taken)
         elif len(batch) == 1 and refusal is not None:
@@ -324,7 +324,7 @@ class SharedTransaction:
         """Return a failed job to its own unit if that unit waits, and otherwise to the next free unit."""
         job = ticket.job
         ticket.error = error
-        if not ticket.is_careful:
+        if not ticket.is_awaited:
             job.record_send_error(error)
             self.handed_back[job.delivery] = job
             self._receiver.hand_back(job.delivery)

@@ -270,7 +270,10 @@ class Unit:
         return job
 
     async def _isolate(self, suspect: Job) -> None:
-        """Resolve a suspect and commit it alone, or give it back to the broker if another unit has the turn."""
+        """Resolve a suspect and commit it alone.
+
+        If another unit has the turn, give the suspect back to the broker instead, unless that would reorder its group.
+        """
         self._batch.on_trouble(0)  # the next automatic batch starts small
         must_keep = self._receiver.returned.must_keep(suspect.delivery)
         if not self._isolation.on_suspect(self, self._now(), must_keep):

@@ -92,7 +92,7 @@ class SharedCommitter(Committer):
             ticket.variables = copy_context()
         # A crash counts against every uncommitted message, and a redelivery may have one against it already. Wait for
         # its commit, so that a crash in the next handler cannot make it a suspect.
-        ticket.is_careful = careful or job.history is not FIRST_DELIVERY
+        ticket.is_awaited = careful or job.history is not FIRST_DELIVERY
         return True
 
     def commit(self, requests_next: bool) -> Exception | None:
@@ -105,7 +105,7 @@ class SharedCommitter(Committer):
             raise Abandoned
         if ticket.done is not None:
             ticket.done.wait()
-        if not ticket.is_careful:  # a later failure goes to whichever unit is free
+        if not ticket.is_awaited:  # a later failure goes to whichever unit is free
             return None
         if ticket.error is not None:
             self.in_hand.append(ticket.job)

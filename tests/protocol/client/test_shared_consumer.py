@@ -43,7 +43,7 @@ class Rig:
         return self.peer.run(self.shared.receive(StepFuture()))
 
     def return_unread(self, *given_back):
-        self.peer.run(self.shared.take_back(given_back, self.consumer.session.requeue([self.consumer], None)))
+        self.peer.run(self.shared.make_unread(given_back, self.consumer.session.requeue([self.consumer], None)))
 
     @property
     def credit(self):
