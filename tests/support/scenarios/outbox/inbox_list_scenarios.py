@@ -302,7 +302,7 @@ class ServerListScenarios(ListScenarios):
         with worker:
             with outage():
                 send(broker, "abc")
-                wait_for(lambda: "database" in (worker.health.problem or ""))
+                wait_for(lambda: worker.health.paused)
             wait_for(lambda: worker.health.processed == 3)
         assert (spell(calls), worker.health.failures, project.effects) == ("a bc", 0, list("abc"))
 
