@@ -1,6 +1,7 @@
 """`list_size` on the bundled broker and its emulations. The inbox's part is tested with the outbox."""
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -211,6 +212,35 @@ def test_handler_that_exits_has_each_delivery_counted(site):
     with pytest.raises(SystemExit), worker:
         wait_for(lambda: not worker.health.alive)
     assert [(each.body, each.delivery_count) for each in take(site.url, "in", 3)] == [("a", 2), ("b", 2), ("c", 1)]
+
+
+def test_list_that_fails_during_a_stop_is_not_halved(site):
+    worker = jmsish.Worker(site.url)
+
+    def stop_and_fail(bodies, context):
+        worker.stop()
+        raise KeyError
+
+    calls = collect(site, worker, stop_and_fail)
+    send_backlog(site, "abcd")
+    with worker:
+        wait_for(lambda: calls)
+    assert (spell(calls), take_bodies(site.url, "in", 4)) == ("abcd", [*"abcd"])
+
+
+def test_first_message_that_expires_in_an_outage_is_dead_lettered_as_without_a_list(site):
+    worker = jmsish.Worker(site.url, clock=lambda: time.time() + 7200 * bool(calls))
+
+    def fail_once(bodies, context):
+        if len(calls) == 1:
+            raise jmsish.DependencyDown
+
+    calls = collect(site, worker, fail_once)
+    with jmsish.JMSTemplate(site.url) as jms:
+        jms.send("in", "a", time_to_live=3600)
+        jms.send("in", "b")
+    run_until(worker, processed=1)
+    assert (spell(calls), take_bodies(site.url, "dead")) == ("ab b", ["a"])
 
 
 def test_subscription_gets_lists(site, app):

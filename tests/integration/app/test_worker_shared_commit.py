@@ -23,6 +23,7 @@ from tests.support.scenarios.shared_commit_scenarios import (
     hold_commits,
     numbers,
     send_also,
+    stopping_at_exit,
 )
 
 
@@ -243,16 +244,23 @@ def test_message_that_has_paused_waits_in_line_for_a_target_that_is_read_slowly(
 
 @pytest.mark.slow
 def test_stop_does_not_wait_for_a_target_that_is_read_slowly(site, app, monkeypatch):
-    worker, arrived = app.Worker(site.url, timeout=1), []
+    worker, arrived, may_end = app.Worker(site.url, timeout=1), [], threading.Event()
+
+    def hold_the_first(body, context):
+        if body == "0":
+            may_end.wait(TIMEOUT)
+
     with open_slow_target(site) as read:
-        forward(site, worker, concurrency=20)
-        batches = hold_commits(monkeypatch, lambda tickets: len(tickets) == 60)
+        forward(site, worker, hold_the_first, concurrency=21)
+        batches = hold_commits(monkeypatch, lambda tickets: len(tickets) == 62)
         site.send(*numbers(100))
-        with worker:
+        with worker, stopping_at_exit(may_end):
             wait_for(lambda: batches)
             begin_stop(worker)
             # The next service takes a message four times in each timeout, so the queue is never blocked.
             while not worker._supervisor.task.done():
+                if worker.health.listeners[0].in_flight == 1:  # the others must not wait for the long job
+                    may_end.set()
                 arrived.append(read(0.1))
                 time.sleep(0.25)
         arrived += iter(lambda: read(0), None)

@@ -140,15 +140,16 @@ class ListScenarios:
 
     def test_successor_of_a_clean_stop_has_full_lists_at_once(self, site, app):
         old, new, may_end = app.Worker(site.url), app.Worker(site.url), threading.Event()
-        old_calls = collect(site, old, lambda bodies, context: may_end.wait(TIMEOUT), list_size=20)
+        # On RabbitMQ, the prefetch reaches the size of a list only after four of them.
+        old_calls = collect(site, old, lambda *_: len(old_calls) < 6 or may_end.wait(TIMEOUT), list_size=20)
         new_calls = collect(site, new, list_size=20)
-        send_backlog(site, bodies := numbers(100))
+        send_backlog(site, bodies := numbers(200))
         with old:
-            wait_for(lambda: old_calls)
+            wait_for(lambda: len(old_calls) == 6)
             begin_stop(old)
             may_end.set()
-        run_until(new, processed=100 - old.health.processed)
-        assert sum(old_calls + new_calls, []) == bodies and len(old_calls) <= 2
+        run_until(new, processed=200 - old.health.processed)
+        assert sum(old_calls + new_calls, []) == bodies and len(old_calls) <= 7
         assert {len(call) for call in new_calls[:-1]} == {20}
 
     def test_lost_connection_repeats_each_message_alone_and_loses_none(self, site, app):

@@ -159,19 +159,21 @@ class SharedCommitScenarios:
         assert take_bodies(site.url, site.target) == ["slow"]
 
     def test_stopping_listener_keeps_only_what_waits_for_a_running_message_of_its_group(self, site, app):
-        worker, may_end = app.Worker(site.url), threading.Event()
+        worker, may_end, first_may_end = app.Worker(site.url), threading.Event(), threading.Event()
 
         def wait(body, context):
-            may_end.wait(2 * TIMEOUT)
+            (first_may_end if body == "a1" else may_end).wait(2 * TIMEOUT)
 
         calls = forward(site, worker, wait, concurrency=2)
-        with worker, stopping_at_exit(may_end), jmsish.JMSTemplate(site.url) as jms:
+        with worker, stopping_at_exit(may_end), stopping_at_exit(first_may_end), jmsish.JMSTemplate(site.url) as jms:
             site.send("a1", "a2", "a3", group="a")
             site.send("b1", group="b")
             site.send("c1", group="c")
             wait_for(lambda: len(calls) == 2 and jms.queue_info(site.source).acquired == 5)
             begin_stop(worker)
             wait_for(lambda: jms.queue_info(site.source).acquired == 4)
+            first_may_end.set()
+            wait_for(lambda: jms.queue_info(site.source).acquired == 1)
         left = take(site.url, site.source, 3)
         assert sorted((each.body for each in left), key=lambda body: body[0]) == ["a2", "a3", "c1"]
         assert sorted(calls) == ["a1", "b1"] and {each.delivery_count for each in left} == {1}
