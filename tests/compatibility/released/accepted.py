@@ -219,6 +219,18 @@ ACCEPTED = (
             "test_stuck_collector_costs_one_thread_and_hides_nothing_else",
         ),
     ),
+    Difference(
+        "Outside pytest, the harness does not notice a direct pdb.set_trace().",
+        "d6867f7",
+        "did not become idle",
+        _tests("integration/testing/test_debugger.py", "test_pdb_in_a_handler_stops_the_limit_of_its_own_harness_only"),
+    ),
+    Difference(
+        "The commit faults do not count for a loop that acknowledges before it works.",
+        "d6867f7",
+        "acknowledges each message before its work",
+        _tests("integration/testing/test_receive_loops.py", "test_loop_meets_each_fault_once"),
+    ),
     # Behaviour of earlier releases that 0.2.0 broke
     Difference(
         "`json=` sends a value that only its own class would read differently, and logs a warning.",
