@@ -17,7 +17,6 @@ APPLICATION_GUIDES = (TUTORIAL, "docs/how-to/worker.md", "docs/how-to/web-applic
 QUEUE_GUIDE = "docs/how-to/queue-operations.md"  # tests/support/scenarios runs its recipes, on five brokers
 SECURITY_GUIDE = "docs/how-to/security.md"
 RUN_ELSEWHERE = (*APPLICATION_GUIDES, TESTING_TUTORIAL, QUEUE_GUIDE, SECURITY_GUIDE)
-TRACEBACKS = {"docs/how-to/lists.md": 2}  # its invalid reading fails once, which logs the error and its cause
 
 
 def jmsish_commands(page):
@@ -32,7 +31,7 @@ def test_python_blocks_run(page, tmp_path):
     (tmp_path / "page.py").write_text(source, encoding="utf-8")
     runner = (*PYTEST, "--rootdir=.") if "\ndef test_" in source else ()
     result = run_python("-W", "error", *runner, "page.py", cwd=tmp_path)
-    assert result.stderr.count("Traceback") == TRACEBACKS.get(page, 0), result.stderr
+    assert "Traceback" not in result.stderr
     if outputs := re.findall(r"<!-- output -->\n```text\n(.*?)```", read(page), re.DOTALL):
         assert result.stdout == "".join(outputs)
 
