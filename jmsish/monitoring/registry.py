@@ -7,7 +7,7 @@ import os
 import threading
 from typing import Final
 
-from prometheus_client import REGISTRY, CollectorRegistry, Counter, Histogram, Summary
+from prometheus_client import REGISTRY, CollectorRegistry, Histogram
 from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
@@ -33,9 +33,9 @@ def collect_registry() -> list[Metric]:
     with _lock:
         earlier = {each: _late.pop(each) for each in collectors if each in _late}
     running = {each: result for each, result in earlier.items() if not result.done()}
-    # Those that have been late go last, where they delay no other. Plain metrics go first: their many samples would age
+    # Those that have been late go last, where they delay no other. Histograms go first: their many samples would age
     # a session that a gauge has abandoned, until only a full garbage collection could free it.
-    in_order = sorted(collectors, key=lambda each: (each in _reported, type(each) not in (Counter, Histogram, Summary)))
+    in_order = sorted(collectors, key=lambda each: (each in _reported, type(each) is not Histogram))
     due = [each for each in in_order if each not in running]
     started = _runner.run(due, COLLECT_SECONDS + _GRACE_SECONDS, stuck_after=COLLECT_SECONDS)
     metrics = list(CollectorRegistry(target_info=REGISTRY.get_target_info()).collect())

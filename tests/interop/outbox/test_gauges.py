@@ -2,6 +2,7 @@
 
 import gc
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import cache
 
@@ -111,6 +112,16 @@ def test_histogram_beside_a_scoped_session_causes_no_full_collection(
     assert count_effects() == 0
     assert project.sql(OPEN_TRANSACTIONS) == []
     assert 2 not in collections
+
+
+def test_session_that_a_gauge_leaves_open_in_a_helper_thread_is_freed(project, server, gauge, collections):
+    def count_with_a_timeout():
+        with ThreadPoolExecutor(1) as executor:
+            return executor.submit(lambda: Session(project.engine).scalar(COUNT)).result(60)
+
+    gauge.set_function(count_with_a_timeout)
+    assert scrape(server.url)["effects",] == 0
+    assert project.engine.pool.checkedout() == 0 and 2 not in collections
 
 
 def test_unclosed_connection_returns_to_its_pool(project, server, gauge, collections):
