@@ -135,7 +135,9 @@ class TestTailored:
             for body in "abc":
                 jms.send(name, body)
             wait_until(lambda: admin.queue_info(name).available == 3, "the messages")
-            assert (jms.queue_info(name).available, jms.purge_queue(name)) == (3, 3)
+            assert (jms.queue_info(name).available, jms.purge_queue(name)) == (3, 0)
+            jms.delete_queue(name)  # While the decoy exists, nothing is removed from the real queue.
+            assert (admin.queue_info(f"jms.queue.{name}"), jms.purge_queue(name)) == (None, 3)
             jms.send(name, "d")
             assert drain_queue(tailored.prefixed_url, name, 1, queue_prefix="jms.queue.") == ["d"]
             jms.delete_queue(name)

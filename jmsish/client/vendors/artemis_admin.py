@@ -142,7 +142,7 @@ class ArtemisAdmin(QueueAdmin):
         return any(row.get("routingTypes") == '["MULTICAST"]' for row in rows)
 
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:
-        name = yield from self._remove_prefix(name)
+        name = yield from self._choose_for_removal(name)
         if (queue := (yield from self._find_plain(name, "purge"))) is None:
             raise missing_error(name)
         operation: tuple[str, ...] = ("removeAllMessages",)
@@ -160,7 +160,7 @@ class ArtemisAdmin(QueueAdmin):
             raise
 
     def delete(self, name: str) -> Procedure[bool]:
-        name = yield from self._remove_prefix(name)
+        name = yield from self._choose_for_removal(name)
         if (queue := (yield from self._find_plain(name, "delete"))) is None:
             return False
         try:
@@ -192,6 +192,15 @@ class ArtemisAdmin(QueueAdmin):
                 raise _invalid_error(verb, name, f"that is a subscription to the topic {queue.address!r}")
             return queue
         return None
+
+    def _choose_for_removal(self, name: str) -> Procedure[str]:
+        """Return the queue to purge or delete. If both names exist, the one that sends reach is spared."""
+        short = yield from self._remove_prefix(name)
+        if short == name or not (yield from self.list_queues("name", name)):
+            return short
+        text = "acting on the queue %r, although this connection's sends reach %r; to act on that, omit queue_prefix"
+        _log.warning(text, name, short)
+        return name
 
     def _remove_prefix(self, name: str) -> Procedure[str]:
         """Return the queue that a send reaches, if the acceptor's ``anycastPrefix`` takes the ``queue_prefix`` off."""
