@@ -62,7 +62,10 @@ class RabbitMQManagement(ManagementNode):
             return None, b""
         try:
             path, _, query = path.partition("?")
-            body = dict(parse_qsl(query, keep_blank_values=True)) if query else body
+            if method == "PUT" and query == "strict":  # From declare_queue, which must not ignore an argument.
+                body = {**body, "strict": True}
+            elif query:
+                body = dict(parse_qsl(query, keep_blank_values=True))
             status, result = self._perform(connection, method, [unquote(part) for part in path.split("/")], body)
         except Rejection as rejection:
             if rejection.error.condition == UNAUTHORIZED_ACCESS:
@@ -103,11 +106,13 @@ class RabbitMQManagement(ManagementNode):
 
     def _declare(self, connection: ManagedConnection, name: str, body: Mapping[str, Any]) -> Queue:
         arguments = dict(body.get("arguments", {}))
-        if unsupported := _find_unsupported(arguments, is_private=bool(body.get("exclusive"))):
+        if body.get("strict") and (unsupported := _find_unsupported(arguments)):
             raise self._nodes.emulation.unsupported(f"the queue arguments {unsupported}")
         delay = arguments.get("x-message-ttl", 1)
         if not isinstance(delay, int) or not 0 < delay < 1 << 32:
             raise ValueError(f"invalid x-message-ttl: {delay!r}")
+        if arguments.keys() - _KNOWN_ARGUMENTS or arguments.get("x-dead-letter-exchange"):
+            raise self._nodes.emulation.unsupported(f"the queue arguments {arguments}")
         settings = {"exclusive_consumer": bool(arguments.get(_SINGLE_CONSUMER)), "expiry_address": ""}
         if target := arguments.get("x-dead-letter-routing-key"):
             settings |= {"expiry_address": target, "dead_letter": target}
@@ -155,13 +160,13 @@ class RabbitMQManagement(ManagementNode):
         return "204", None
 
 
-def _find_unsupported(arguments: Mapping[str, Any], *, is_private: bool) -> dict[str, Any]:
+def _find_unsupported(arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Return the arguments that the emulation could accept, but not honour."""
     queue_type = arguments.get("x-queue-type", "quorum")
     is_honoured = {
         "x-queue-type": queue_type in ("quorum", "classic"),
         "x-delivery-limit": queue_type != "classic",
-        "x-expires": is_private or _SUBSCRIPTION in arguments,  # For these queues, it only tidies up.
+        "x-expires": False,
         "x-message-ttl": arguments.get("x-message-ttl") != 0,
         "x-dead-letter-exchange": not arguments.get("x-dead-letter-exchange")
         and "x-dead-letter-routing-key" in arguments,

@@ -57,7 +57,7 @@ class RabbitAdmin(QueueAdmin):
         arguments = {**QUORUM, **wanted} if wanted.get(_TYPE, "quorum") == "quorum" else wanted
         queue: QueueDescription | None = None
         while queue is None:
-            queue = yield from self._queues.find_or_declare(name, arguments, will_read=False)
+            queue = yield from self._queues.find_or_declare(name, arguments, will_read=False, is_strict=bool(wanted))
             if queue is UNDESCRIBED and wanted:  # An alarm hides the settings, so wait for its end.
                 queue = yield from self._queues.describe(name)
         if not queue.is_new:

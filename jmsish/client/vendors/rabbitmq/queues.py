@@ -114,12 +114,16 @@ class QueueManager:
         return probe is not None
 
     def find_or_declare(
-        self, name: str, arguments: Mapping[str, Any], *, will_read: bool, waits: bool = True
+        self, name: str, arguments: Mapping[str, Any], *, will_read: bool, waits: bool = True, is_strict: bool = False
     ) -> Procedure[QueueDescription]:
-        """Return a durable queue, as `find` does. Only a missing one is declared, and so waits for an alarm to end."""
+        """Return a durable queue, as `find` does. Only a missing one is declared, and so waits for an alarm to end.
+
+        With `is_strict`, the emulation refuses the arguments that it would otherwise accept and ignore.
+        """
         info = yield from self.find(name)
         if was_missing := info is None:
-            status, body = yield from self._put(name, {"durable": True, "arguments": arguments}, ("409", "501"), waits)
+            queue, query = {"durable": True, "arguments": arguments}, "?strict" * is_strict  # RabbitMQ ignores a query.
+            status, body = yield from self._put(name, queue, ("409", "501"), waits, query)
             if status == "501":  # Only the emulation answers this.
                 raise UnsupportedFeatureError(f"cannot declare the queue {name!r}: {body}", scope="link")
             if status == "201":
@@ -139,10 +143,10 @@ class QueueManager:
         yield from self._put(name, {"durable": False, "exclusive": True, "auto_delete": True, "arguments": arguments})
 
     def _put(
-        self, name: str, queue: Mapping[str, Any], tolerated: tuple[str, ...] = (), waits: bool = True
+        self, name: str, queue: Mapping[str, Any], tolerated: tuple[str, ...] = (), waits: bool = True, query: str = ""
     ) -> Procedure[Response]:
         action = f"declare the queue {name!r}"
-        return self.client.request(action, "PUT", queue_address(name), queue, tolerated, waits=waits)
+        return self.client.request(action, "PUT", queue_address(name) + query, queue, tolerated, waits=waits)
 
     def bind(self, name: str, exchange: str, key: str) -> Procedure[None]:
         binding = {"source": exchange, "destination_queue": name, "binding_key": key, "arguments": {}}
