@@ -57,6 +57,11 @@ class Source:
         return self.destination.is_topic and self.subscription is None and not self.is_fully_qualified
 
     @property
+    def outlasts_consumer(self) -> bool:
+        """Whether the source is sure to keep its messages, and to collect new ones, while no consumer is attached."""
+        return not self.destination.is_topic or self.durable or self.is_fully_qualified
+
+    @property
     def is_fully_qualified(self) -> bool:
         """Whether this is ``topic://ADDRESS::QUEUE``, which on Artemis names the queue of one subscription."""
         return self.destination.is_topic and self.subscription is None and "::" in self.destination.name

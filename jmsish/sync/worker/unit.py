@@ -648,7 +648,8 @@ class Unit:
         attempt of its job.
         """
         now = self._now()
-        if self._receiver.has_oversized_message:
+        # Any other subscription has ended together with the message, and would miss what is published during a wait.
+        if self._receiver.has_oversized_message and self.subscriber.source.outlasts_consumer:
             if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, now)) is not None:
                 self.reporter.on_oversized_message(client.options.max_message_size, seconds)
         elif (oversized := self._committer.find_oversized_send()) is not None and oversized[0] in self._jobs:

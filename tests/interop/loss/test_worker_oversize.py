@@ -1,10 +1,12 @@
 """A message that is too large, sent or received, puts the worker into no endless loop."""
 
 import threading
+import uuid
 from collections import Counter
 
 import pytest
 
+import jmsish
 from tests.interop.support import TIMEOUT, fill, on_brokers, slow
 from tests.support.app import blocking_api, run_until, take, take_bodies, wait_for
 from tests.support.worker_time import WorkerTime
@@ -98,3 +100,20 @@ def test_message_above_max_message_size_is_still_there_after_half_an_hour(server
     successor = app.Worker(server.url)
     successor.listener(source, max_deliveries=19)(lambda message: None)
     run_until(successor, processed=1)
+
+
+@on_brokers("artemis")
+def test_plain_subscriber_does_not_wait_after_a_message_above_max_message_size(server, app):
+    topic, bodies = jmsish.Topic(f"news.{uuid.uuid4().hex}"), []
+    worker = app.Worker(server.url, max_message_size=20_000)
+    worker.listener(topic)(lambda message: bodies.append(message.body))
+    WorkerTime(worker)  # a wait on this clock would never end
+    with worker, jmsish.JMSTemplate(server.url) as jms:
+        jms.send(topic, bytes(60_000))
+        wait_for(lambda: worker._supervisor.units[0].subscriber.dispatcher.state.loss_count)
+
+        def publish_and_look():
+            jms.send(topic, "small")
+            return bodies
+
+        wait_for(publish_and_look)
