@@ -175,7 +175,8 @@ class MessageList:
 _NO_LISTENER = ListenerFacts()
 # The slots of a ListenerContext that are not pickled.
 _RUNTIME_SLOTS = (
-    "_list", "_listener", "_offset", "_outcome", "_savepoint", "_variables", "_waiting_since", "_waits_for_pool",
+    "_assigned_messages", "_listener", "_message_list", "_offset", "_outcome", "_savepoint", "_variables",
+    "_waiting_since", "_waits_for_pool",
 )  # fmt: skip
 
 current_context: ContextVar[ListenerContext | None] = ContextVar("jmsish_listener_context", default=None)
@@ -207,7 +208,7 @@ class ListenerContext:
         self._copy: Message | None = None
         self._closed = False
         self._decode_error: Exception | None = None
-        self._list: MessageList | None = None  # set for a listener with list_size
+        self._message_list: MessageList | None = None  # set for a listener with list_size
         self._listener = _NO_LISTENER
         self._variables: Context | None = None  # as the innermost code left them
         # The inbox sets the next four attributes.
@@ -230,7 +231,7 @@ class ListenerContext:
         Raises:
             IllegalStateError: The listener has a ``list_size``, and its handler is running. Use ``messages``.
         """
-        if self._list is not None and not self._closed:
+        if self._message_list is not None and not self._closed:
             raise IllegalStateError("a listener with list_size has no single message: use context.messages")
         if self._copy is None:
             self._copy = copy.copy(self._message)
@@ -240,9 +241,16 @@ class ListenerContext:
     def messages(self) -> list[Message]:
         """The messages being handled, in the order of the handler's list. Without ``list_size``, there is one.
 
-        Middleware that runs outside the inbox also sees the repeats, until it has called ``call_next``.
+        Middleware that runs outside the inbox also sees the repeats, until it has called ``call_next``. A test that
+        calls a handler directly can assign the messages.
         """
-        return [self.message] if self._list is None else self._list.read_copies()
+        if hasattr(self, "_assigned_messages"):  # a subclass may have assigned them before ``__init__``
+            return self._assigned_messages
+        return [self.message] if self._message_list is None else self._message_list.read_copies()
+
+    @messages.setter
+    def messages(self, messages: list[Message]) -> None:
+        self._assigned_messages = messages
 
     @property
     def _deadline(self) -> float | None:
@@ -274,7 +282,9 @@ class ListenerContext:
         """
         if self._closed:
             raise IllegalStateError("cannot send after the handler has returned: use a JMSTemplate for background work")
-        if self._list is not None and self._savepoint is None:  # no single acknowledgement could stand for the send
+        if (
+            self._message_list is not None and self._savepoint is None
+        ):  # no single acknowledgement could stand for the send
             raise IllegalStateError("a listener with list_size can send only under the inbox: add outbox.inbox")
         # A received message carries the worker's ``validate_property_names``. A test's empty context has no worker, so
         # it accepts every name that some worker would.
@@ -300,8 +310,8 @@ class ListenerContext:
 
     def _remove_bookkeeping(self, body: Body, options: SendOptions) -> tuple[Body, SendOptions]:
         """Return the arguments of a send without what the worker recorded on the message that is being handled."""
-        if self._list is not None:
-            for record in self._list.read_records(self.destination, self._listener.retry_queue):
+        if self._message_list is not None:
+            for record in self._message_list.read_records(self.destination, self._listener.retry_queue):
                 body, options = _remove_record(body, options, record)
         elif record := read_record(self._message, self.destination, self._listener.retry_queue):
             body, options = _remove_record(body, options, record)

@@ -189,7 +189,7 @@ def create_reply(context: ListenerContext, result: object) -> OutgoingMessage | 
     A list gets no reply.
     """
     request = context._message
-    if result is None or request.jms_reply_to is None or context._list is not None:
+    if result is None or request.jms_reply_to is None or context._message_list is not None:
         return None
     if isinstance(result, Message):
         result, _ = context._remove_bookkeeping(result, {})

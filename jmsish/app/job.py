@@ -264,7 +264,7 @@ class Job:
         """Return the context and the context variables for a call of the handler."""
         context = self.context = self.create_context()
         if self.listener.settings.flow.list_size is not None:
-            context._list = MessageList([self.message, *(job.message for job in self.followers)])
+            context._message_list = MessageList([self.message, *(job.message for job in self.followers)])
         if (time_limit := self.listener.settings.time_limit) is not None:
             context._begin_time_limit(time_limit)
         variables = self.variables = copy_context()
@@ -285,8 +285,8 @@ class Job:
 
     def record_result(self, context: ListenerContext, result: object) -> None:
         """Take over the sends and the reply of a handler that has succeeded."""
-        if context._list is not None:
-            return self._record_list_result(context, context._list)
+        if context._message_list is not None:
+            return self._record_list_result(context, context._message_list)
         # The broker has taken the message back during the call, after its consumer timeout or the end of its lock.
         # Record the loss now, so that the redelivery is not taken for a crash. The close would record it too late,
         # because it waits for the other units.

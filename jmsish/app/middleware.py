@@ -50,7 +50,11 @@ class Pipeline:
     def _call_handler(self, context: ListenerContext) -> Any:
         decode = self.handler.decode
         try:
-            body = decode(context._message) if context._list is None else list(map(decode, context._list.messages))
+            body = (
+                decode(context._message)
+                if context._message_list is None
+                else list(map(decode, context._message_list.messages))
+            )
         except Exception as error:
             context._decode_error = error
             raise

@@ -119,7 +119,11 @@ class Inbox(InboxMiddleware):
                 "name a subscription"
             )
         # Outer middleware may call again, after the first call has left out the repeats.
-        messages = context.state.get(_WHOLE_LIST, context._list.messages) if context._list else [context._message]
+        messages = (
+            context.state.get(_WHOLE_LIST, context._message_list.messages)
+            if context._message_list
+            else [context._message]
+        )
         message_keys = [self._read_key(message, destination) for message in messages]
         client_id = listener.client_id if subscription else None
         is_typed = self._key is not None and listener.shares_consumer
@@ -136,7 +140,7 @@ class Inbox(InboxMiddleware):
         if client_id is not None or is_typed:  # jmsish 0.2.0 had no such scope, and its records may still be there
             earlier_keys = keys
             keys = [inbox_key(*source, each, client_id, listener.type if is_typed else None) for each in message_keys]
-        if context._list is not None and (error := self._committed_lists.take_error(keys)) is not None:
+        if context._message_list is not None and (error := self._committed_lists.take_error(keys)) is not None:
             context.state[_PARTLY_COMMITTED] = error
             raise error
         # A later attempt of a replayed message could find the claim that the replay itself has left.
@@ -347,8 +351,8 @@ class ListAttempt(Attempt):
         committed_lists: CommittedLists,
     ) -> None:
         super().__init__(context, claim, None, warn_once, switching_listeners)
-        assert context._list is not None
-        self._list: MessageList = context._list
+        assert context._message_list is not None
+        self._list: MessageList = context._message_list
         self._messages = messages
         self._committed_lists = committed_lists
         self._handled: dict[str, Message] = {}

@@ -328,6 +328,19 @@ def test_handler_can_be_called_directly():
     assert [send.message.body for send in context.sent] == ["ab"]
 
 
+def test_subclass_of_the_context_can_use_the_names_messages_and_list_for_itself():
+    class Recording(jmsish.ListenerContext):
+        def __init__(self):
+            self.messages = []
+            super().__init__()
+            self._list = []
+
+    context = Recording()
+    context.messages.append(context.message)
+    context.send("out", "order")
+    assert (len(context.messages), len(context.sent)) == (1, 1)
+
+
 @pytest.mark.parametrize(
     ("options", "text"),
     [
