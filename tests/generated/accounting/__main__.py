@@ -5,6 +5,7 @@ python -m tests.generated.accounting --seeds 100 --broker artemis --database pos
 python -m tests.generated.accounting --seeds 100 --database mariadb
 python -m tests.generated.accounting --seeds 100 --broker rabbitmq-declare  # declare=True creates every queue
 python -m tests.generated.accounting --seeds 100 --only batch_size=shared concurrency=3
+python -m tests.generated.accounting --seeds 100 --only list_size=3,20
 python -m tests.generated.accounting --first 17 --seeds 1 --log     # repeat one
 """
 
@@ -50,10 +51,11 @@ def main():
     logging.root.handlers[0].setLevel(logging.root.level)  # an incident turns on warnings in order to read them
     seeds = range(options.first, options.first + options.seeds)
     excluded = dict(EXCLUDED[options.broker])
-    for name, _, value in (each.partition("=") for each in options.only):
-        if value not in map(str, FEATURES.get(name, ())):
-            parser.error(f"no feature {name} has the value {value}")
-        excluded[name] = [each for each in FEATURES[name] if str(each) != value]
+    for name, _, text in (each.partition("=") for each in options.only):
+        for value in (values := text.split(",")):
+            if value not in map(str, FEATURES.get(name, ())):
+                parser.error(f"no feature {name} has the value {value}")
+        excluded[name] = [each for each in FEATURES[name] if str(each) not in values]
     systems = cover_pairs()[seeds.start : seeds.stop] if options.pairs else [draw(n, excluded) for n in seeds]
     failures = 0
     with ExitStack() as stack:

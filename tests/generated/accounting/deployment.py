@@ -19,7 +19,7 @@ class Deployment:
         self._features, self._ledger = features, ledger
         self._is_for_events = features.successor == "events"
         candidates = [item for item in ledger.fates if item.is_event == self._is_for_events]
-        self._calls_before = choose.randrange(len(candidates) // 2)
+        self._messages_before = choose.randrange(len(candidates) // 2)
         self.may_begin = threading.Lock()
         """Held during a restart, which would wait for the long job."""
         self.successors = {}
@@ -45,17 +45,18 @@ class Deployment:
                     await asyncio.sleep(0.01)
             return await call_next()
 
+        hold.takes_lists = hold_async.takes_lists = True
         return hold_async if self._features.api == "coroutines" else hold
 
     def _begin_job(self, service, worker, context):
-        item = Item(service, context.message.properties["item"])
+        item = Item(service, context.messages[0].properties["item"])
         if item.is_event != self._is_for_events or not self.may_begin.acquire(blocking=False):
             return False
         try:
-            self._calls_before -= 1
-            if self._calls_before == -1:
+            self._messages_before -= len(context.messages)
+            if begins := self._messages_before < 0 and self._item is None:
                 self._item, self.old_worker = item, worker
-            return self._calls_before == -1
+            return begins
         finally:
             self.may_begin.release()
 
@@ -104,6 +105,8 @@ class Deployment:
         inherits_groups = self._is_for_events or features.forward != "new"
         if features.groups == "hot" or (features.groups and inherits_groups):
             return math.inf  # a group stays with its consumer
+        if size := features.list_size:
+            return size + (size - 1)  # the unit's prefetch, and the rest of its list
         has_units = features.concurrency > 1
         if is_transacted and (features.prefetch == 0 or (has_units and features.batch_size != 5)):
             return 0

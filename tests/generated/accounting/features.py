@@ -21,6 +21,8 @@ FEATURES = {
     "batch_size": (1, 5, "auto", "shared"),
     "concurrency": (1, 3),
     "prefetch": (None, 0),
+    "list_size": (None, 3, 20),
+    "list_wait": (0, 0.05),
     "workers": (1, 2),
     "groups": (False, True, "hot"),
     "middleware": (None, "retry-outside", "retry-inside", "catch-inside", "fail-outside", "twice-outside"),
@@ -50,6 +52,12 @@ FEATURES = {
     "back_pressure": (None, "slow_stop", "paused_message", "freeze"),
 }
 
+_NOT_FOR_LISTS = {
+    **{name: FEATURES[name][1:] for name in ("typed", "output", "retry", "batch_size", "concurrency", "prefetch")},
+    "incident": ["session_limit"],  # it needs several units and a reply
+    "back_pressure": FEATURES["back_pressure"][1:],  # a list sends through the outbox, so only the relay meets it
+}
+
 # Each entry lists the values that cannot be combined with one choice.
 CONFLICTS = {
     ("database", None): {
@@ -76,6 +84,8 @@ CONFLICTS = {
     ("broker", "rabbitmq"): {"selector": [True]},
     ("successor", "events"): {"source": ["topic", "durable", "client-ids"]},  # these allow only one process
     ("storm", True): {"faults": [None, "restarts"]},
+    ("list_size", None): {"list_wait": FEATURES["list_wait"][1:]},
+    **{(name, value): _NOT_FOR_LISTS for name in ("list_size", "list_wait") for value in FEATURES[name][1:]},
 }
 
 

@@ -23,6 +23,7 @@ class Incident(Site):
         super().__init__(url, *queues)
         self._api, self._flow, self._options, self._is_real = api, flow, options, is_real
         self._bodies, self._calls, self._finished = [], [], set()
+        self._calls_alone = Counter()
 
     def _fill(self, count, group=None):
         self._bodies = [str(number) for number in range(count)]
@@ -31,14 +32,33 @@ class Incident(Site):
     def _create_worker(self, act, connection=None, **options):
         worker = self._api.Worker(self.relay_url, **self._options | (connection or {}))
 
-        @self.listen(worker, **self._flow | options)
-        def handle(body: str, context):
-            self._calls.append(body)
-            act(body)
-            context.send(self.target, body)
+        def handle(bodies, context):
+            for body in bodies:
+                self._calls.append(body)
+                self._calls_alone[body] += len(bodies) == 1
+                act(body)
 
+        self.listen(worker, **self._flow | options)(self._create_handler(handle, self.url, self.target))
         worker.observer(lambda context, error: self._finished.add(context.message.body))
         return worker
+
+    def _create_handler(self, handle, url, target):
+        """Return a handler that calls `handle` with a list of its bodies, and then sends them to the target."""
+
+        def forward(body: str, context):
+            context.send(target, body)
+            handle([body], context)
+
+        if "list_size" not in self._flow:
+            return forward
+        jms = self.enter_context(jmsish.JMSTemplate(url))  # without the inbox, a list has no `context.send`
+
+        def forward_list(bodies: list[str], context):
+            handle(bodies, context)
+            for body in bodies:
+                jms.send(target, body)
+
+        return forward_list
 
     def _account(self, worker, dead=(), until=lambda: False):
         """Run to the end, check where each message is, and return the outputs in order."""
@@ -105,7 +125,7 @@ class Incident(Site):
         self._fill(3, group="customer")
         worker = self._create_worker(act, max_attempts=2)
         self._account(worker, dead=["1"], until=lambda: self._calls.count("1") > 6)
-        assert self._calls.count("1") == 2, self._calls
+        assert self._calls_alone["1"] == 2, self._calls
 
     def slow_suspects(self):
         """Suspects whose calls outlast the worker's timeout run one at a time, and the log names each beforehand."""
@@ -139,13 +159,17 @@ class Incident(Site):
         ):
             worker = self._api.Worker(network["INT.A"].url, profile=None if has_transactions else "solace")
 
-            @worker.listener("readings", backoff=0.001, max_backoff=0.001, dead_letter="work.dead", **self._flow)
-            def handle(body: str, context):
-                calls[body] += 1
-                context.send("work.out", body)
-                if body == "5" or (body == "2" and context.attempt == 1):
-                    raise KeyError(body)
+            def handle(received, context):
+                fails = "5" in received or ("2" in received and context.attempt == 1)
+                if len(received) == 1 or not fails:  # a list that fails uses no attempt
+                    calls.update(received)
+                if fails:
+                    raise KeyError(received)
 
+            handler = self._create_handler(handle, broker.url, "work.out")
+            worker.listener("readings", backoff=0.001, max_backoff=0.001, dead_letter="work.dead", **self._flow)(
+                handler
+            )
             with worker:
                 producer = sender.create_session().create_producer("readings")
                 for body in bodies:

@@ -2,6 +2,7 @@
 
 A service handles *items*. An event such as "3-paid" leads to the lines "3-paid/0" and "3-paid/1", and line 0 to two
 more pages in the same queue. Each call of a handler gets a number, which it writes to the database and into its output.
+A call with a list gets a number for each of its items.
 """
 
 import itertools
@@ -66,23 +67,40 @@ class Ledger:
         self.cured = set()  # poison that has been dead-lettered, and now succeeds
         self.endings = {}  # good items whose first call ends the inbox's transaction, with "commit" or "rollback"
         self.problems = []  # what handlers and hooks saw, since they cannot fail the test themselves
+        self._ended = set()
         self._running = Counter()
         self._attempts = {}
         self._numbers, self._lock = itertools.count(1), threading.Lock()
 
-    def record_call(self, item):
-        """Return the call's number, and how often the item has now been handled."""
-        with self._lock:
-            self.calls[item] += 1
-            return next(self._numbers), self.calls[item]
+    def record_call(self, item, is_alone):
+        """Return the call's number, and which of the item's calls it is.
 
-    def running(self, worker, item, group):
+        A call with other items does not count. An item that fails therefore does so until it is alone, and then needs
+        all of its attempts.
+        """
+        with self._lock:
+            count = self.calls[item] + 1
+            if is_alone:
+                self.calls[item] = count
+            return next(self._numbers), count
+
+    def take_ending(self, items):
+        """Return whether the call for these items must end the inbox's transaction. A commit affects all of them."""
+        with self._lock:
+            endings = {self.endings[item] for item in items if item in self.endings and item not in self._ended}
+            if "commit" in endings:
+                self.endings.update(dict.fromkeys(items, "commit"))
+            self._ended.update(item for item in items if item in self.endings)
+            return bool(endings)
+
+    def running(self, worker, calls):
         """Enclose a call, and check that the worker makes no other for the same message group."""
-        if group is not None and self._count_running((worker, group), 1) > 1:
-            self.problems.append(f"{item} ran beside another call of {group}")
-        call = ExitStack()  # unlike a generator, this leaves a frozen exception alone
-        call.callback(self._count_running, (worker, group), -1)
-        return call
+        stack = ExitStack()  # unlike a generator, this leaves a frozen exception alone
+        for group, item in {each.message.properties.get("JMSXGroupID"): each.item for each in calls}.items():
+            if group is not None and self._count_running((worker, group), 1) > 1:
+                self.problems.append(f"{item} ran beside another call of {group}")
+            stack.callback(self._count_running, (worker, group), -1)
+        return stack
 
     def _count_running(self, key, change):
         with self._lock:
@@ -140,7 +158,7 @@ class Ledger:
         for service, name, call in effects:
             stored[Item(service, name)].append(call)
         for item, calls in stored.items():
-            if autocommits and self.endings.get(item) == "commit" and len(calls) == 2:
+            if autocommits and self.endings.get(item) == "commit" and len(calls) == 1 + (item in self.expected):
                 calls.remove(min(calls))
         _require_none([item for item, calls in stored.items() if len(calls) > 1], "effects were duplicated")
         items = stored.keys() | self.outputs.keys()

@@ -3,6 +3,8 @@
 import asyncio
 import time
 from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
 
 import jmsish
 from tests.generated.accounting.ledger import FLAKY_FAILURES, OUTAGE_FAILURES, STORM_CUTS, TYPES, Item
@@ -25,6 +27,15 @@ class Flaky(Exception):
 
 class Caught(Exception):
     pass
+
+
+class Call(NamedTuple):
+    """One item's part in a call of a handler."""
+
+    message: jmsish.Message
+    item: Item
+    number: int
+    count: int
 
 
 class Service:
@@ -77,33 +88,39 @@ class Service:
             middleware.insert(0 if place == "outside" else 1, MIDDLEWARE[behaviour][is_async])
         if self.system.deployment is not None:
             middleware.insert(0, self.system.deployment.create_middleware(self.name, worker))
-        flow = {name: getattr(features, name) for name in ("retry", "batch_size", "concurrency", "prefetch")}
+        flow = self.system.flow | {"retry": features.retry}
         # A worker cannot tell another's lost connection from a crash, which counts as an attempt.
         foreign_losses = (MAX_FAULTS + STORM_CUTS * features.storm) * features.concurrency * self._has_rivals
 
-        def handle(body: dict, context):
-            item, number, count = self._begin(context)
-            with self.ledger.running(id(worker), item, context.message.properties.get("JMSXGroupID")):
-                if (seconds := self._cut(item, count)) is not None:
+        body_type = list[dict] if features.list_size else dict
+
+        def handle(body: body_type, context):
+            calls = self._begin(body, context)
+            with self.ledger.running(id(worker), calls):
+                if (seconds := self._cut(calls)) is not None:
                     time.sleep(seconds)
                     raise Down("storm")
-                if count == 1 and item in self.ledger.endings:
-                    self.database.end_transaction(context.state.get("db"), number)
-                if self.database is not None:
-                    self.database.record(context, item, number, lambda: self._after_commit(number, item))
-                return self._finish(context, item, number, count)
+                if self.ledger.take_ending([call.item for call in calls]):
+                    self.database.end_transaction(context.state.get("db"), calls[0].number)
+                for _, item, number, _ in calls if self.database is not None else ():
+                    self.database.record(context, item, number, partial(self._after_commit, number, item))
+                if self.system.sends_directly:
+                    return self._finish_directly(calls)
+                return self._finish(context, calls)
 
-        async def handle_async(body: dict, context):
-            item, number, count = self._begin(context)
-            with self.ledger.running(id(worker), item, context.message.properties.get("JMSXGroupID")):
-                if (seconds := self._cut(item, count)) is not None:
+        async def handle_async(body: body_type, context):
+            calls = self._begin(body, context)
+            with self.ledger.running(id(worker), calls):
+                if (seconds := self._cut(calls)) is not None:
                     await asyncio.sleep(seconds)
                     raise Down("storm")
-                if count == 1 and item in self.ledger.endings:
-                    await context.state["db"].run_sync(self.database.end_transaction, number)
-                if self.database is not None:
-                    await self.database.record_async(context, item, number, lambda: self._after_commit(number, item))
-                return self._finish(context, item, number, count)
+                if self.ledger.take_ending([call.item for call in calls]):
+                    await context.state["db"].run_sync(self.database.end_transaction, calls[0].number)
+                for _, item, number, _ in calls if self.database is not None else ():
+                    await self.database.record_async(context, item, number, partial(self._after_commit, number, item))
+                if self.system.sends_directly:
+                    return await asyncio.to_thread(self._finish_directly, calls)
+                return self._finish(context, calls)
 
         worker.listener(
             destination,
@@ -116,19 +133,27 @@ class Service:
             **flow | options,
         )(handle_async if is_async else handle)
 
-    def _cut(self, item, count):
+    def _cut(self, calls):
         """Cut the connections during a call of the storm's item, and return how long the call then lasts."""
-        cuts = count - FLAKY_FAILURES
-        if item != self.system.storm_item or not 0 < cuts <= STORM_CUTS:
+        cuts = calls[0].count - FLAKY_FAILURES
+        if [call.item for call in calls] != [self.system.storm_item] or not 0 < cuts <= STORM_CUTS:
             return None
         self.system.cut()
         # The first call outlasts the reconnect, so that the message is redelivered beside it.
         return RECONNECT_SECONDS if cuts == 1 else RECONNECT_SECONDS / 10
 
-    def _begin(self, context):
-        message = context.message
+    def _begin(self, body, context):
+        messages = context.messages
+        if size := self.features.list_size:
+            if not 0 < len(body) == len(messages) <= size:
+                self.ledger.problems.append(f"a list had {len(body)} bodies and {len(messages)} messages")
+            if len(messages) > 1 and (context.attempt > 1 or any(each.delivery_count > 1 for each in messages)):
+                self.ledger.problems.append("a retry or a redelivery was not alone")
+        return [self._begin_item(context, message, is_alone=len(messages) == 1) for message in messages]
+
+    def _begin_item(self, context, message, is_alone):
         item = Item(self.name, message.properties["item"])
-        number, count = self.ledger.record_call(item)
+        number, count = self.ledger.record_call(item, is_alone)
         if count == 1 and context.attempt > message.delivery_count and not self.features.faults:
             self.ledger.problems.append(f"{item} began at attempt {context.attempt}")
         if time.time() < message.properties.get("due", 0):
@@ -139,7 +164,7 @@ class Service:
             if str(message.jms_destination) != self.system.topic(item.order):
                 self.ledger.problems.append(f"{item} names {message.jms_destination} as its topic")
         self.system.on_call(number)
-        return item, number, count
+        return Call(message, item, number, count)
 
     @property
     def _has_rivals(self):
@@ -160,19 +185,45 @@ class Service:
                 self.ledger.problems.append(f"the hook of {item} ran before its commit")
         raise RuntimeError("the hook failed")
 
-    def _finish(self, context, item, number, count):
-        """Make the item's sends, and then succeed or fail."""
-        replies = self.features.output == "reply" and not item.is_event
+    def _finish(self, context, calls):
+        """Make the sends of each item, and then succeed or fail. Return the reply."""
+        for message, item, number, count in calls:
+            replies = self.features.output == "reply" and not item.is_event
+            for properties, options in self._list_lines(item):
+                self._send(context, message, self.lines_queue, properties, **options)
+            stamp = {"service": self.name, "item": item.name, "call": number}
+            if not replies:
+                self._send(context, message, self.system.sink, stamp)
+            self._meet_fate(item, count)
+            if self.ledger.fates.get(item) == "unheard":
+                context.send(f"topic://{self.system.prefix}unheard", "anyone?")
+            if replies:
+                reply = jmsish.TextMessage("{}")
+                reply.properties.update({**message.properties, **stamp})
+                return reply
+        return "for a requester that has gone" if item.is_event and not self.features.list_size else None
+
+    def _finish_directly(self, calls):
+        """Finish a list without the inbox. Its handler must be atomic, so every failure precedes the first effect."""
+        for call in calls:
+            self._meet_fate(call.item, call.count)
+        for call in calls:
+            for properties, options in self._list_lines(call.item):
+                self.system.template.send(self.lines_queue, json={}, properties=properties, **options)
+            self.system.direct_outputs.append((call.item, call.number))
+
+    def _list_lines(self, item):
+        """Yield the properties and options of each line that an item leads to."""
         for child in item.children:
             options = {"reply_to": self.system.sink} if self.features.output == "reply" else {}
             properties = {"item": child.name} | ({"JMSXGroupID": "hot"} if self.features.groups == "hot" else {})
             if self.features.delay and child.name.endswith("/1"):
                 options["delivery_delay"] = DELAY_SECONDS
                 properties["due"] = time.time() + DELAY_SECONDS - 0.002  # times are cut to milliseconds
-            self._send(context, self.lines_queue, properties, **options)
-        stamp = {"service": self.name, "item": item.name, "call": number}
-        if not replies:
-            self._send(context, self.system.sink, stamp)
+            yield properties, options
+
+    def _meet_fate(self, item, count):
+        """Raise if this call of the item must fail."""
         fate = self.ledger.fates.get(item)
         if fate == "permanent":
             raise jmsish.DeadLetter(fate)
@@ -185,24 +236,17 @@ class Service:
         if fate == "outage" and count <= OUTAGE_FAILURES:
             seconds = 0.01 if self.features.outage == "retry_after" else 1 - count
             raise Down(fate) if self.features.outage == "pause_on" else jmsish.DependencyDown(retry_after=seconds)
-        if fate == "unheard":
-            context.send(f"topic://{self.system.prefix}unheard", "anyone?")
-        if replies:
-            reply = jmsish.TextMessage("{}")
-            reply.properties.update({**context.message.properties, **stamp})
-            return reply
-        return "for a requester that has gone" if item.is_event else None
 
-    def _send(self, context, destination, properties, **options):
+    def _send(self, context, message, destination, properties, **options):
         way = self.features.forward
         if way == "new":
             context.send(destination, json={}, properties=properties, **options)
         elif way == "properties":
-            context.send(destination, json={}, properties={**context.message.properties, **properties}, **options)
+            context.send(destination, json={}, properties={**message.properties, **properties}, **options)
         elif way == "message":
-            context.send(destination, context.message, properties=properties, **options)
+            context.send(destination, message, properties=properties, **options)
         else:
-            self.database.send(context, destination, context.message, properties=properties, **options)
+            self.database.send(context, destination, message, properties=properties, **options)
 
 
 def _retry(context, call_next):
@@ -223,6 +267,8 @@ def _catch(context, call_next):
     try:
         return call_next()
     except Caught:
+        if len(context.messages) > 1:  # catching would drop the rest of the list
+            raise
         return None
 
 
@@ -230,6 +276,8 @@ async def _catch_async(context, call_next):
     try:
         return await call_next()
     except Caught:
+        if len(context.messages) > 1:
+            raise
         return None
 
 
@@ -259,3 +307,5 @@ MIDDLEWARE = {
     "fail": (_fail, _fail_async),
     "twice": (_twice, _twice_async),
 }
+for plain, coroutine in MIDDLEWARE.values():
+    plain.takes_lists = coroutine.takes_lists = True

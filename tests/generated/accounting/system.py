@@ -6,6 +6,7 @@ import random
 import threading
 import time
 import uuid
+from collections import deque
 from contextlib import ExitStack, closing, nullcontext, redirect_stderr, redirect_stdout
 from urllib.parse import urlsplit
 
@@ -61,6 +62,10 @@ class System:
         can_replay = features.source == "queue" or (self.has_durable_source and (self._can_move or features.database))
         self.ledger = Ledger(choose, names, can_replay, catches=features.middleware == "catch-inside")
         self.sink = self._declare_sink()
+        self.sends_directly = features.list_size is not None and self.database is None
+        """Whether the handlers lack `context.send`, and use `template` and `direct_outputs` instead."""
+        self.template = stack.enter_context(jmsish.JMSTemplate(self.url)) if self.sends_directly else None
+        self.direct_outputs = deque()
         self.deployment = Deployment(features, self.ledger, choose) if features.successor else None
         self._started = []
         self._exposed = []  # the workers that suffer the faults
@@ -130,6 +135,11 @@ class System:
         is_artemis = self._server is not None and self._server.name == "artemis"
         return "AMQDurable = 'NON_DURABLE'" if is_artemis else "JMSDeliveryMode = 'NON_PERSISTENT'"
 
+    @property
+    def flow(self):
+        lists = ("list_size", "list_wait") if self.features.list_size else ()
+        return {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch", *lists)}
+
     def topic(self, order):
         return f"topic://{self.prefix}events" + (f".{order}" if self.features.source == "wildcard" else "")
 
@@ -195,7 +205,7 @@ class System:
         if self.features.incident:
             self._run_incident()
         if self.features.back_pressure:
-            with jmsish.EmbeddedBroker() as own, BackPressure(own, self.api, self._flow, self._options) as incident:
+            with jmsish.EmbeddedBroker() as own, BackPressure(own, self.api, self.flow, self._options) as incident:
                 getattr(incident, self.features.back_pressure)()
 
     def _start(self, worker):
@@ -203,17 +213,13 @@ class System:
         worker.start()
         self._started.append(worker)
 
-    @property
-    def _flow(self):
-        return {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch")}
-
     def _run_incident(self):
         url = (self._server or self._broker.listen()).url + "?jms.declare=true" * self._declares
         # A stop during a pause returns the group's messages, and a policy that no client can see may limit that.
         is_rabbitmq = self._server is not None and self._server.name == "rabbitmq"
         arguments = {"pauses": 2} if is_rabbitmq and self.features.incident == "deployments" else {}
         queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
-        with Incident(url, queues, self.api, self._flow, self._options, is_real=self._server is not None) as incident:
+        with Incident(url, queues, self.api, self.flow, self._options, is_real=self._server is not None) as incident:
             getattr(incident, self.features.incident)(**arguments)
 
     def _publish(self):
@@ -285,6 +291,9 @@ class System:
         """Record the outputs and dead letters that have arrived, and replay the poison. Return whether any was new."""
         ledger = self.ledger
         known = len(ledger.outputs) + len(ledger.dead)
+        while self.direct_outputs:
+            item, number = self.direct_outputs.popleft()
+            ledger.outputs[item].append(number)
         while max_outputs and (message := self._sink.receive_no_wait()) is not None:
             max_outputs -= 1
             properties = message.properties
@@ -332,6 +341,8 @@ class System:
             ledger.check_effects(self.database.query("SELECT service, item, number FROM effects"), autocommits)
             if not has_cuts:  # a cut can lose the dead letter, as the manual warns
                 ledger.check_partial_commits()
+        elif self.sends_directly:
+            ledger.check_outputs(may_repeat=has_cuts)
         else:
             ledger.check_outputs(may_repeat=not self._is_transacted and features.faults is not None)
         is_serial = features.concurrency == 1 or features.source in ("topic", "durable")
