@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 from jmsish.client.consumer import ClientConsumer
@@ -20,8 +21,11 @@ from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.prefetch import ByteBudget
 from jmsish.codec.states import ACCEPTED, RELEASED
 from jmsish.engine.delivery import Delivery
+from jmsish.errors import OperationTimeoutError
 
 _T = TypeVar("_T")
+_MAX_STRANDED = 3
+_QUIET_SECONDS = 0.25
 
 
 class Redelivery(NamedTuple):
@@ -138,6 +142,31 @@ class Distributor:
         yield from self._drain_alone(self._withdraw_credit())
         self._releases_early = True
         self._release_unneeded()
+        for _ in range(_MAX_STRANDED if self._consumer.redelivery.strands_messages else 0):
+            if not (yield from self._drain_alone(self._fetch_stranded())):
+                break
+
+    def _fetch_stranded(self) -> Procedure[bool]:
+        """Grant one credit for a message that the drain may have left behind, and release what arrives.
+
+        Another drain could leave a message behind in turn, so it follows only if the queue has been quiet for a while.
+        Return whether a message has arrived.
+        """
+        consumer, link = self._consumer, self._link
+        # Once the last receiver has left, the link's detach returns such a message.
+        if not self._receiver_count or link is None or consumer.link is not link:
+            return False
+        link.flow(1)
+        deadline = consumer.session.connection.request_deadline(_QUIET_SECONDS)
+        with suppress(OperationTimeoutError):
+            while link.credit and self._receiver_count and consumer.link is link:
+                consumer.waiter = StepFuture()
+                yield consumer.waiter, deadline
+        has_arrived = not link.credit
+        if self._receiver_count:
+            yield from self._withdraw_credit()
+            self._release_unneeded()
+        return has_arrived
 
     def _withdraw_credit(self) -> Procedure[None]:
         consumer = self._consumer

@@ -15,6 +15,8 @@ class DrainTwice(Requeue):
     sends that message when it next gets credit, ahead of any that were requeued in the meantime.
     """
 
+    strands_messages = True
+
     @property
     def needs_round_trip(self) -> bool:
         # Artemis applies all frames of one read before it acts on the first. A drain that shares a read with the

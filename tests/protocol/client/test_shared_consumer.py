@@ -150,3 +150,14 @@ def test_nothing_is_read_ahead_beside_a_suspect_that_has_waited_for_its_group():
     rig.return_unread()
     rig.shared.add_prefetch(-1)  # the other receivers withdraw their parts one by one
     assert rig.credit == 0
+
+
+def test_stop_fetches_and_releases_a_message_that_the_drain_has_left_behind():
+    rig = Rig()
+    rig.consumer.redelivery.strands_messages = True
+    rig.shared.join()
+    waiting = rig.peer.begin(rig.shared.release_early())
+    rig.enqueue("a1")
+    rig.peer.run(waiting)
+    assert (rig.peer.messages, len(rig.consumer.buffer), rig.credit) == ([], 0, 0)
+    assert sum("release" in line for line in rig.peer.take_log()) == 1
