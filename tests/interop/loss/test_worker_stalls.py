@@ -1,5 +1,6 @@
 """One message does not stop the others on Artemis."""
 
+import itertools
 import threading
 from collections import Counter
 
@@ -135,13 +136,16 @@ def test_nothing_is_read_ahead_that_a_crash_would_cost_too_much(open_shop, optio
 @on_brokers("artemis")
 def test_backlog_of_groups_is_spread_over_the_units(server, app):
     queue, worker, together = server.create_queue(), app.Worker(server.url), threading.Barrier(4)
+    calls = itertools.count()
     with jmsish.JMSTemplate(server.url) as jms:
         for customer in CUSTOMERS[:8]:
             jms.send(queue, "job", properties={"JMSXGroupID": customer})
 
     @worker.listener(queue, concurrency=4, max_attempts=1)
     def handle(body: str):
-        together.wait(TIMEOUT)
+        # After its first grouped message, a unit prefetches one, so a quick unit can take more than its share.
+        if next(calls) < 4:
+            together.wait(TIMEOUT)
 
     with worker:
         wait_for(lambda: worker.health.processed == 8)
