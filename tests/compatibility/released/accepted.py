@@ -231,6 +231,12 @@ ACCEPTED = (
         "acknowledges each message before its work",
         _tests("integration/testing/test_receive_loops.py", "test_loop_meets_each_fault_once"),
     ),
+    Difference(
+        "On Artemis, queue_info counts ADDRESS::QUEUE.",
+        "d6867f7",
+        "AssertionError: N::N",
+        _tests("integration/app/test_queue_operations.py", "TestEmbedded::test_name_stays_text[artemis]"),
+    ),
     # Behaviour of earlier releases that 0.2.0 broke
     Difference(
         "`json=` sends a value that only its own class would read differently, and logs a warning.",
