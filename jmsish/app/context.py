@@ -282,9 +282,8 @@ class ListenerContext:
         """
         if self._closed:
             raise IllegalStateError("cannot send after the handler has returned: use a JMSTemplate for background work")
-        if (
-            self._message_list is not None and self._savepoint is None
-        ):  # no single acknowledgement could stand for the send
+        # In a list, no single acknowledgement could stand for the send.
+        if self._message_list is not None and self._savepoint is None:
             raise IllegalStateError("a listener with list_size can send only under the inbox: add outbox.inbox")
         # A received message carries the worker's ``validate_property_names``. A test's empty context has no worker, so
         # it accepts every name that some worker would.
