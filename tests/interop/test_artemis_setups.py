@@ -126,22 +126,31 @@ class TestTailored:
         assert admin.purge_queue(name) == 1
         admin.delete_queue(name)
 
-    def test_operations_reach_the_queue_that_a_prefixed_send_does(self, tailored, admin, name):
+    def test_settings_and_counts_concern_the_queue_that_a_prefixed_send_reaches(self, tailored, admin, name):
+        admin.declare_queue(f"jms.queue.{name}")  # An unused queue with the longer name must not hide the real one.
         with open_template(tailored.prefixed_url, queue_prefix="jms.queue.") as jms:
             jms.declare_queue(name, exclusive_consumer=True)
-            admin.declare_queue(name, exclusive_consumer=True)
-            assert admin.queue_info(f"jms.queue.{name}") is None
-            admin.declare_queue(f"jms.queue.{name}")  # A decoy must not hide the queue.
+            assert admin.queue_info(name) is not None
+            admin.declare_queue(name, exclusive_consumer=True)  # This raises unless the queue is exclusive.
             for body in "abc":
                 jms.send(name, body)
             wait_until(lambda: admin.queue_info(name).available == 3, "the messages")
-            assert (jms.queue_info(name).available, jms.purge_queue(name)) == (3, 0)
-            jms.delete_queue(name)  # While the decoy exists, nothing is removed from the real queue.
-            assert (admin.queue_info(f"jms.queue.{name}"), jms.purge_queue(name)) == (None, 3)
-            jms.send(name, "d")
-            assert drain_queue(tailored.prefixed_url, name, 1, queue_prefix="jms.queue.") == ["d"]
+            assert jms.queue_info(name).available == 3
+
+    def test_other_operations_keep_the_prefix_and_warn(self, tailored, admin, name, caplog):
+        with open_template(tailored.prefixed_url, queue_prefix="jms.queue.") as jms:
+            jms.send(name, "order")
+            jms.declare_queue(name)
+            assert (admin.queue_info(f"jms.queue.{name}").available, jms.purge_queue(name)) == (0, 0)
             jms.delete_queue(name)
-            assert admin.queue_info(name) is None
+            assert admin.queue_info(f"jms.queue.{name}") is None
+            # A clean-up that runs again must not reach the real queue either.
+            jms.delete_queue(name)
+            with pytest.raises(jmsish.InvalidDestinationError):
+                jms.purge_queue(name)
+        assert drain_queue(tailored.prefixed_url, name, 1, queue_prefix="jms.queue.") == ["order"]
+        warned = [line.split()[0] for line in caplog.messages if f"sends reach {name!r}" in line]
+        assert warned == ["declaring", "purging", "deleting", "deleting", "purging"]
 
     def test_prefix_stays_on_another_acceptor(self, tailored, admin, name):
         admin.send(name, "order")

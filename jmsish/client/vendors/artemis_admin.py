@@ -90,7 +90,7 @@ class ArtemisAdmin(QueueAdmin):
         """The prefixes that this connection's acceptor removes from an address, or None before the first look-up."""
 
     def describe(self, name: str) -> Procedure[QueueInfo | None]:
-        name = yield from self._remove_prefix(name)
+        name = yield from self._choose_for_count(name)
         queues = yield from self.list_queues("name", name)
         if not queues and "::" in name:
             address, _, inner = name.partition("::")
@@ -101,7 +101,10 @@ class ArtemisAdmin(QueueAdmin):
         return QueueInfo(*map(sum, zip(*counts, strict=True))) if counts else None
 
     def declare(self, name: str, settings: RequestedSettings) -> Procedure[bool]:
-        name = yield from self._remove_prefix(name)
+        if settings.exclusive_consumer or settings.arguments:  # They are of no use on a queue that no send reaches.
+            name = yield from self._remove_prefix(name)
+        else:
+            yield from self._warn_of_prefix(name, "declaring")
         own = ArtemisSettings(name, settings)
         queue = yield from self._find_plain(name, "declare")
         if is_new := queue is None:
@@ -142,7 +145,7 @@ class ArtemisAdmin(QueueAdmin):
         return any(row.get("routingTypes") == '["MULTICAST"]' for row in rows)
 
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:
-        name = yield from self._choose_for_removal(name)
+        yield from self._warn_of_prefix(name, "purging")
         if (queue := (yield from self._find_plain(name, "purge"))) is None:
             raise missing_error(name)
         operation: tuple[str, ...] = ("removeAllMessages",)
@@ -160,7 +163,7 @@ class ArtemisAdmin(QueueAdmin):
             raise
 
     def delete(self, name: str) -> Procedure[bool]:
-        name = yield from self._choose_for_removal(name)
+        yield from self._warn_of_prefix(name, "deleting")
         if (queue := (yield from self._find_plain(name, "delete"))) is None:
             return False
         try:
@@ -193,14 +196,18 @@ class ArtemisAdmin(QueueAdmin):
             return queue
         return None
 
-    def _choose_for_removal(self, name: str) -> Procedure[str]:
-        """Return the queue to purge or delete. If both names exist, the one that sends reach is spared."""
+    def _warn_of_prefix(self, name: str, action: str) -> Procedure[None]:
+        """Warn if sends reach another queue. Acting on that instead would let a clean-up delete real messages."""
+        if (short := (yield from self._remove_prefix(name))) != name:
+            text = "%s the queue %r, although this connection's sends reach %r; to act on that queue, omit queue_prefix"
+            _log.warning(text, action, name, short)
+
+    def _choose_for_count(self, name: str) -> Procedure[str]:
+        """Return the name that sends reach, unless a queue exists only with the prefix, for another acceptor."""
         short = yield from self._remove_prefix(name)
-        if short == name or not (yield from self.list_queues("name", name)):
+        if short == name or (yield from self.list_queues("address", short)):
             return short
-        text = "acting on the queue %r, although this connection's sends reach %r; to act on that, omit queue_prefix"
-        _log.warning(text, name, short)
-        return name
+        return name if (yield from self.list_queues("name", name)) else short
 
     def _remove_prefix(self, name: str) -> Procedure[str]:
         """Return the queue that a send reaches, if the acceptor's ``anycastPrefix`` takes the ``queue_prefix`` off."""
@@ -213,9 +220,6 @@ class ArtemisAdmin(QueueAdmin):
                 return name
         for prefix in self._anycast_prefixes:
             if name.startswith(prefix) and (short := name.removeprefix(prefix)):
-                # A queue that exists only under the long name serves the clients of another acceptor.
-                if (yield from self.list_queues("name", name)) and not (yield from self.list_queues("address", short)):
-                    return name
                 return short
         return name
 
