@@ -22,4 +22,8 @@ def site(server):
 
 @on_brokers("artemis", "classic-defaults", "rabbitmq:quorum", *slow("rabbitmq:classic", "broker-j"))
 class TestRealBrokers(ListScenarios):
-    pass
+    @pytest.mark.slow
+    def test_only_the_message_that_crashes_the_process_is_dead_lettered(self, server, site, tmp_path):
+        if server.name == "rabbitmq" and server.queue_type == "classic":
+            pytest.skip("a classic queue does not count deliveries, so no listener can recognise a crash")
+        super().test_only_the_message_that_crashes_the_process_is_dead_lettered(site, tmp_path)
