@@ -140,6 +140,11 @@ class Receiver:
         counts_stops = self._core.is_durable and self._core.session.connection.vendor.counts_subscription_stops
         return self.returned.applies or counts_stops
 
+    @property
+    def closes_uncounted(self) -> bool:
+        """Whether a close returns the unread messages without raising their counts, as on a queue of Classic."""
+        return self._core.redelivery.releases_by_detaching and not self.marks_releases
+
     def _read(self, delivery: Delivery | None, started: int) -> tuple[Message, Delivery] | None:
         """Decode a delivery, and trace its receive. ``started`` is when the receive began, from ``time_ns``."""
         if delivery is None:

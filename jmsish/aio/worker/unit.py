@@ -277,15 +277,24 @@ class Unit:
         self._batch.on_trouble(0)  # the next automatic batch starts small
         must_keep = self._receiver.returned.must_keep(suspect.delivery)
         if not self._isolation.on_suspect(self, self._now(), must_keep):
-            self._jobs.remove(suspect)
-            await self._receiver.return_unread(suspect.delivery, is_kept=False)
-            return
+            return await self._give_back(suspect)
         self.reporter.on_suspect()
-        # A crash counts against unread messages too, so give those back before the suspect's handler runs.
-        await self._receiver.return_unread(suspect.delivery, is_kept=True)
+        try:
+            # A crash counts against unread messages too, so give those back before the suspect's handler runs.
+            await self._receiver.return_unread(suspect.delivery, is_kept=True)
+        except Abandoned:
+            # A close with the suspect in hand would be recorded as a lost consumer, which excuses one crash. If the
+            # broker does not count that close, the suspect would then come back as an ordinary message.
+            if self._receiver.closes_uncounted:
+                await self._give_back(suspect)
+            raise
         await self._admit(suspect)
         await self._resolve(suspect)
         self._isolation.leave(self, self._now())
+
+    async def _give_back(self, suspect: Job) -> None:
+        self._jobs.remove(suspect)
+        await self._receiver.return_unread(suspect.delivery, is_kept=False)
 
     # Attempt
 

@@ -388,3 +388,29 @@ def test_receive_no_wait_reads_a_whole_durable_backlog(server, prefetch):
         fill(server.url, topic, bodies)
         consumer = session.create_durable_consumer(topic, name, prefetch=prefetch)
         assert [message.body for message in iter(consumer.receive_no_wait, None)] == bodies
+
+
+@on_brokers("classic-defaults")
+def test_suspect_that_was_read_ahead_is_still_isolated(server, app, queue):
+    """Classic takes unread messages back only at a close. That counts no delivery, so it must excuse no crash."""
+    with jmsish.JMSTemplate(server.url) as jms:
+        for body in ("first", "suspect", "neighbour"):
+            jms.send(queue, body, properties={"name": body})
+    # Classic delivers returned messages in the order of their last return.
+    for name in ("first", "suspect", "suspect", "neighbour"):
+        with jmsish.connect(server.url, prefetch=0) as connection:
+            session = connection.create_session(transacted=True)
+            assert session.create_consumer(queue, selector=f"name = '{name}'").receive(timeout=TIMEOUT).body == name
+    worker, calls, taken = app.Worker(server.url), [], []
+
+    @worker.listener(queue, batch_size=20)
+    def handle(body: str, context):
+        calls.append((body, context.message.delivery_count))
+        if body == "first":
+            wait_for(lambda: len(worker._supervisor.units[0]._receiver._core.buffer) == 2)
+        else:  # if the worker still held the neighbour, a crash would count against it
+            taken.extend(take(server.url, queue, 1))
+
+    run_until(worker, processed=2)
+    assert calls == [("first", 2), ("suspect", 3)]
+    assert [(message.body, message.delivery_count) for message in taken] == [("neighbour", 2)]
