@@ -15,8 +15,8 @@ from tests.generated.accounting.ledger import Item
 class Deployment:
     """Makes one call a long job, and replaces the worker that runs it. `features.successor` names the listener."""
 
-    def __init__(self, features, ledger, choose):
-        self._features, self._ledger = features, ledger
+    def __init__(self, features, ledger, choose, is_classic):
+        self._features, self._ledger, self._is_classic = features, ledger, is_classic
         self._is_for_events = features.successor == "events"
         candidates = [item for item in ledger.fates if item.is_event == self._is_for_events]
         self._messages_before = choose.randrange(len(candidates) // 2)
@@ -107,8 +107,10 @@ class Deployment:
             return math.inf  # a group stays with its consumer
         if size := features.list_size:
             return size + (size - 1)  # the unit's prefetch, and the rest of its list
-        has_units = features.concurrency > 1
-        if is_transacted and (features.prefetch == 0 or (has_units and features.batch_size != 5)):
+        # Units give back what an automatic batch has read ahead, except on Classic, where only a close could do that.
+        is_given_back = isinstance(features.batch_size, str) and not self._is_classic
+        yields_to_others = features.concurrency > 1 and (features.batch_size == 1 or is_given_back)
+        if is_transacted and (features.prefetch == 0 or yields_to_others):
             return 0
         if features.prefetch == 0:
             size = 0

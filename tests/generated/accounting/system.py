@@ -66,7 +66,8 @@ class System:
         """Whether the handlers lack `context.send`, and use `template` and `direct_outputs` instead."""
         self.template = stack.enter_context(jmsish.JMSTemplate(self.url)) if self.sends_directly else None
         self.direct_outputs = deque()
-        self.deployment = Deployment(features, self.ledger, choose) if features.successor else None
+        is_classic = server is not None and server.name == "classic"
+        self.deployment = Deployment(features, self.ledger, choose, is_classic) if features.successor else None
         self._started = []
         self._exposed = []  # the workers that suffer the faults
         self.services = [Service(name, self) for name in names]
