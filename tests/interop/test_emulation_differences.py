@@ -15,6 +15,7 @@ import pytest
 
 import jmsish
 from jmsish.testing import cut
+from tests.interop import fetch
 from tests.interop.support import TIMEOUT, on_brokers, wait_until
 from tests.support.docs.pages import read
 
@@ -425,6 +426,8 @@ def run(probe, url, profile):
 @pytest.mark.parametrize("probe", PROBES)
 def test_profile_differs_only_as_listed(server, probe):
     listed = LISTED[server.profile].get(probe.__name__)
+    if probe is queue_with_the_name_of_a_topic and server.name == "artemis" and fetch.ARTEMIS.startswith("2.40."):
+        listed = Difference(("ok", (1, 0, 0, 0)), ("ok", None), "")  # that release loses the message
     for _ in range(ATTEMPTS):
         with jmsish.EmbeddedBroker(profile=server.profile) as broker:
             emulated, real = (run(probe, url, server.profile) for url in (broker.url, server.url))

@@ -142,7 +142,8 @@ class ArtemisAdmin(QueueAdmin):
             rows = yield from self._list("listAddresses", "name", address)
         except (_OperationFailed, JMSSecurityError):
             return has_subscriptions
-        return any(row.get("routingTypes") == '["MULTICAST"]' for row in rows)
+        # Artemis 2.40 writes the list without quotation marks.
+        return any(row.get("routingTypes") in ('["MULTICAST"]', "[MULTICAST]") for row in rows)
 
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:
         yield from self._warn_of_prefix(name, "purging")
