@@ -21,7 +21,14 @@ from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publi
 
 pytestmark = pytest.mark.slow
 
-RELEASES = {"0.2.0": "efbe165", "0.3.0": "c9e7ebd", "0.4.0": "6a2b755", "0.5.0": "7f1990c", "0.6.0": "d6867f7"}
+RELEASES = {
+    "0.2.0": "efbe165",
+    "0.3.0": "c9e7ebd",
+    "0.4.0": "6a2b755",
+    "0.5.0": "7f1990c",
+    "0.6.0": "d6867f7",
+    "0.7.0": "1261658",
+}
 SENDS = [
     {"body": "text", "properties": {"JMSXGroupID": "g", "region": "eu"}},
     {"json": {"id": 7}, "type": "placed", "time_to_live": 3600, "priority": 4},
