@@ -189,7 +189,10 @@ class Inbox(InboxMiddleware):
         is_first = self._is_table_check_due  # concurrent handlers may all have made the check
         self._check_tables_at = monotonic() + _TABLE_CHECK_INTERVAL
         if is_first and state.lease_until < real_milliseconds():
-            _log.warning("no outbox relay is running: what handlers send under the inbox waits until one is started")
+            _log.warning(
+                "no outbox relay is running: what handlers send under the inbox waits until one is started, and "
+                "jmsish_inbox keeps growing, because only a relay deletes expired records"
+            )
 
 
 class Attempt:

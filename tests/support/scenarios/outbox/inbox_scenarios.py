@@ -342,6 +342,7 @@ class InboxScenarios:
                 relay.stop()
             run_until(create_billing(project, broker), 2)
         assert caplog.text.count("no outbox relay is running") == (0 if relay_runs else 1)
+        assert ("jmsish_inbox keeps growing" in caplog.text) != relay_runs
 
     @pytest.mark.parametrize("has_inbox", [True, False])
     def test_only_a_listener_without_the_inbox_is_warned_of_duplicates(self, project, broker, caplog, has_inbox):
