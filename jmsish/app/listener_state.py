@@ -95,8 +95,14 @@ class ListenerState:
         """Return the progress of another delivery of a message. ``loss_count`` is as for ``remember``."""
         with self._lock:
             entry = self._progress.get(key) or (self._acknowledged.get(key) if is_redelivered else None)
-            # A message comes back only after a loss. With no loss in between, these are two messages with the same key.
-            return entry[1] if entry is not None and entry[0] != loss_count else None
+        if entry is None:
+            return None
+        earlier_loss_count, progress = entry
+        # After a refused commit, the redelivery can reach one unit before another has learnt of the refusal.
+        if is_redelivered and progress.goes_alone:
+            return progress
+        # A message comes back only after a loss. With no loss in between, these are two messages with the same key.
+        return progress if earlier_loss_count != loss_count else None
 
     def forget(self, key: Hashable, is_confirmed: bool) -> None:
         """Record that a message is done. Keep its progress if the acknowledgement is unconfirmed, and may be lost."""

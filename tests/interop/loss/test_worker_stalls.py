@@ -176,6 +176,23 @@ def test_refused_commit_costs_only_its_own_message(server, options, caplog):
 
 
 @on_brokers("artemis")
+def test_refusals_are_counted_if_each_redelivery_overtakes_the_record_of_the_loss(server, monkeypatch):
+    monkeypatch.setattr("jmsish.app.listener_state.ListenerState.record_loss", lambda state, now: None)
+    flow = Flow(server)
+
+    @flow.worker.listener(flow.source, dead_letter=flow.dead, backoff=0.01)
+    def forward(body: str, context):
+        context.send(flow.target, body, properties={"_AMQ_DUPL_ID": body})
+
+    with jmsish.JMSTemplate(server.url) as jms:
+        jms.send(flow.target, "0", properties={"_AMQ_DUPL_ID": "0"})
+    flow.feed(["0"])
+    flow.run(0, 1)
+    [letter] = take(server.url, flow.dead)
+    assert "refused its commit 5 times" in letter.properties["jmsish_error"]
+
+
+@on_brokers("artemis")
 def test_other_units_go_on_while_a_refused_message_is_paused(server):
     flow = Flow(server)
 

@@ -70,3 +70,11 @@ def test_only_the_losses_around_a_stall_excuse_nothing(state):
     state.record_loss(70_010)
     state.record_loss(90_000)
     assert (state.count_losses(0), state.loss_count) == (2, 4)
+
+
+def test_redelivery_after_a_refused_commit_is_recalled_before_the_loss_is_recorded():
+    state, progress = ListenerState(2), Progress()
+    progress.goes_alone = True
+    state.remember("a", progress, state.loss_count)
+    assert state.recall("a", True, state.loss_count) is progress
+    assert state.recall("a", False, state.loss_count) is None
