@@ -159,6 +159,8 @@ class Progress:
     """The error of the last refused commit, until the next delivery has decided what follows."""
     goes_alone = False
     """Whether the message must be committed alone, because it was part of a commit that failed."""
+    was_blocked = False
+    """Whether a shared commit has waited in vain, for a whole ``timeout``, to make the message's sends."""
     pauses = 0
     """The number of tries in the present pause, each of which doubles the delay."""
     paused_at: float | None = None

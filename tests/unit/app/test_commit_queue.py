@@ -102,6 +102,21 @@ def test_paused_message_waits_in_line_like_any_other(queue):
     assert queue.postpone(*add(queue, pauses=1), OUT, 0)
 
 
+def test_stop_does_not_wait_again_for_a_message_that_has_paused_at_a_full_queue(queue):
+    [ticket] = add(queue)
+    assert queue.postpone(ticket, OUT, 0)
+    assert not queue.postpone(ticket, OUT, 10)
+    next_try = Ticket(ticket.job)
+    assert queue.postpone(next_try, OUT, 11)
+    queue.is_stopping = True
+    assert not queue.postpone(next_try, OUT, 11)
+
+
+def test_stop_waits_for_a_message_that_has_paused_for_another_reason(queue):
+    queue.is_stopping = True
+    assert queue.postpone(*add(queue, pauses=1), OUT, 0)
+
+
 def test_newcomer_never_takes_the_credit_of_a_postponed_message(queue):
     first, second = add(queue, 2)
     queue.take(0)
