@@ -3,6 +3,7 @@
 A session or connection in a transaction is part of a reference cycle, which an idle process may keep for hours. Only
 the garbage collector can tell that from one that the application still uses, where a rollback could discard its work.
 So this module collects garbage, but only if a connection that was taken during a scrape is still checked out.
+If ``watch_pools`` could not be called in time, that is unknown, and a collection follows every scrape.
 """
 
 from __future__ import annotations
@@ -10,34 +11,69 @@ from __future__ import annotations
 import gc
 import sys
 import threading
+import weakref
+from collections import deque
 from contextlib import suppress
-from typing import Any
-from weakref import WeakSet
+from typing import Any, NamedTuple
 
 from jmsish._util.process import in_child
 
+
+class _Checkout(NamedTuple):
+    connection: weakref.ref[Any]
+    thread: threading.Thread
+
+    @property
+    def is_out(self) -> bool:
+        connection = self.connection()
+        return connection is not None and bool(connection.is_valid)
+
+    @property
+    def has_lost_thread(self) -> bool:
+        return self.thread not in threading.enumerate()
+
+
+_are_pools_watched = False
 _watchers: list[Checkouts] = []
-in_child(_watchers.clear)  # their threads do not exist in a forked process
+_undecided: deque[_Checkout] = deque()
+"""The checkouts whose threads have outlasted a scrape. Such a thread may be a gauge's, and end a moment later."""
+
+# Their threads do not exist in a forked process.
+in_child(_watchers.clear)
+in_child(_undecided.clear)
+
+
+def watch_pools() -> None:
+    """Have SQLAlchemy report its checkouts, if it is imported.
+
+    Call this only before handlers run: a new listener fails each checkout that is inside another listener of the class.
+    """
+    global _are_pools_watched
+    if "sqlalchemy" in sys.modules and not _are_pools_watched:
+        # The application may have any version, or a stand-in.
+        with suppress(Exception):
+            from sqlalchemy import event, pool
+
+            event.listen(pool.Pool, "checkout", _on_checkout)
+            _are_pools_watched = True
 
 
 class Checkouts:
     """The connections that are taken from SQLAlchemy's pools until ``stop``, by the creating thread and by others."""
 
     def __init__(self) -> None:
-        self._connections: WeakSet[Any] = WeakSet()
-        self._of_other_threads: WeakSet[Any] = WeakSet()
-        self._thread = threading.get_ident()
+        self._checkouts = _take_orphans()
+        self._has_orphans = bool(self._checkouts)
+        self._thread = threading.current_thread()
         self._lock = threading.Lock()
         self._promotions = _count_promotions()
-        self._has_imported = "sqlalchemy" in sys.modules
-        if self._has_imported:
-            with suppress(Exception):  # the application may have any version, or a stand-in
-                _watch_pools()
         _watchers.append(self)
 
     def add(self, connection: object) -> None:
+        checkout = _Checkout(weakref.ref(connection), threading.current_thread())
+        # Drop the returned ones, since a collector may be stuck for ever while handlers go on.
         with self._lock:
-            (self._connections if threading.get_ident() == self._thread else self._of_other_threads).add(connection)
+            self._checkouts = [*self._list_open(), checkout]
 
     def stop(self) -> None:
         _watchers.remove(self)
@@ -45,32 +81,41 @@ class Checkouts:
     @property
     def may_be_abandoned(self) -> bool:
         """Whether any connection is still out. One of another thread may be a handler's, or a gauge's helper's."""
-        with self._lock:
-            of_other_threads = list(self._of_other_threads)
-        return not self.are_returned or any(each.is_valid for each in of_other_threads)
+        return not self.are_returned or bool(self._list_open())
 
     @property
     def are_returned(self) -> bool:
-        """Whether the creating thread has returned its own connections."""
-        if not self._has_imported:  # if a collector has imported SQLAlchemy, nothing has watched its pools
+        """Whether the creating thread, and each thread that has ended, is known to have returned its connections."""
+        if not _are_pools_watched:
             return "sqlalchemy" not in sys.modules
-        return not any(each.is_valid for each in self._connections)
+        return not any(each.thread is self._thread or each.has_lost_thread for each in self._list_open())
+
+    def _list_open(self) -> list[_Checkout]:
+        return [each for each in self._checkouts if each.is_out]
 
     def free_after(self, thread: threading.Thread) -> None:
         """Wait until the thread has dropped its thread-local values, and free the connections that nothing uses."""
         thread.join()
-        may_be_old = _count_promotions() != self._promotions
+        may_be_old = self._has_orphans or _count_promotions() != self._promotions
+        _undecided.extend([each for each in self._list_open() if not each.has_lost_thread])
         if self.may_be_abandoned:
             gc.collect(1)  # the young generations take about a millisecond
         if may_be_old and not self.are_returned:  # a running handler's connection is no reason for this long pause
             gc.collect()
 
 
-def _watch_pools() -> None:
-    from sqlalchemy import event, pool
-
-    if not event.contains(pool.Pool, "checkout", _on_checkout):
-        event.listen(pool.Pool, "checkout", _on_checkout)
+def _take_orphans() -> list[_Checkout]:
+    """Return the undecided checkouts whose threads have ended, and forget those that have been returned."""
+    orphans = []
+    # The thread of a stuck collector's successor may empty the queue meanwhile.
+    with suppress(IndexError):
+        for _ in range(len(_undecided)):
+            checkout = _undecided.popleft()
+            if checkout.has_lost_thread:
+                orphans.append(checkout)
+            elif checkout.is_out:
+                _undecided.append(checkout)
+    return [each for each in orphans if each.is_out]
 
 
 def _on_checkout(driver_connection: object, record: object, connection: object) -> None:

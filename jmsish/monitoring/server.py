@@ -12,7 +12,9 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 from jmsish._util.extras import install_hint
+from jmsish.app.health import WorkerHealth
 from jmsish.errors import ResourceAllocationError
+from jmsish.monitoring.abandoned_connections import watch_pools
 from jmsish.monitoring.http import HttpServer, Response, Routes
 from jmsish.monitoring.snapshot import HealthSource, Snapshot, has_health
 
@@ -47,6 +49,8 @@ class MonitoringServer:
     def __init__(self, address: str, *targets: HealthSource | EmbeddedBroker) -> None:
         self._host, port = parse_address(address)
         self._sources, self._broker = _classify(targets)
+        if not any(map(_is_started_worker, self._sources)):
+            watch_pools()
         routes: Routes = {
             "/livez": partial(self._probe, "alive"),
             "/readyz": partial(self._probe, "ready"),
@@ -115,6 +119,11 @@ def parse_address(address: str) -> tuple[str, int]:
             f"invalid address {address!r}: expected HOST:PORT, such as 127.0.0.1:8081, or 0.0.0.0:8081 in a container"
         )
     return host, int(port)
+
+
+def _is_started_worker(source: HealthSource) -> bool:
+    health = source.health
+    return isinstance(health, WorkerHealth) and bool(health.listeners)
 
 
 def _classify(targets: tuple[Any, ...]) -> tuple[list[HealthSource], EmbeddedBroker | None]:

@@ -115,7 +115,11 @@ class _SupervisorLink:
         """Enclose the run of the service. Yield False if the process was asked to stop while it loaded."""
         worker = service.require_worker("--processes")
         worker._observers.insert(0, self._tracker.observe)  # first, because another observer may end the process
-        self._sources = service.list_monitored() if self._is_monitored else ()
+        if self._is_monitored:
+            from jmsish.monitoring.abandoned_connections import watch_pools  # loads the HTTP server
+
+            watch_pools()
+            self._sources = service.list_monitored()
         try:
             with log_unless_handled(), self._signals:
                 self._worker = worker

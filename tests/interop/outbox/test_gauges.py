@@ -124,6 +124,28 @@ def test_session_that_a_gauge_leaves_open_in_a_helper_thread_is_freed(project, s
     assert project.engine.pool.checkedout() == 0 and 2 not in collections
 
 
+@pytest.mark.parametrize("outlasts_scrape", [False, True])
+def test_old_session_of_a_gauges_own_thread_is_freed(project, server, gauge, collections, outlasts_scrape):
+    session = scoped_session(sessionmaker(project.engine))
+    executor = ThreadPoolExecutor(1)
+
+    def count_in_a_thread():
+        count = executor.submit(session.scalar, COUNT).result(TIMEOUT)
+        gc.collect(1)  # as a large result would
+        if not outlasts_scrape:
+            executor.shutdown()
+        return count
+
+    gauge.set_function(count_in_a_thread)
+    assert scrape(server.url)["effects",] == 0
+    if outlasts_scrape:
+        assert 2 not in collections
+        executor.shutdown()
+        gauge.set_function(lambda: 0)
+        scrape(server.url)
+    assert project.engine.pool.checkedout() == 0
+
+
 def test_unclosed_connection_returns_to_its_pool(project, server, gauge, collections):
     gauge.set_function(lambda: project.engine.connect().scalar(COUNT))
     assert scrape(server.url)["effects",] == 0
