@@ -3,25 +3,45 @@
 A list is a hopeful first try. Whatever goes wrong with it counts against no message, and leads to shorter lists. A
 message that is alone has the retries, the pauses and the dead letter of any other listener.
 
-    Event                                            Method      Result
-    a first delivery arrives                         add         it joins the list, up to the size and the bytes
-    a redelivery arrives                             add         it ends the list, and goes alone afterwards
-    the handler fails                                on_failure  each half is tried, in order
-    ... because a dependency is down                 on_failure  the first message pauses alone, and the rest follows
+    Event                                        Method           Result
+    a first delivery arrives                     add              it joins the list, up to the size and the bytes
+    a redelivery arrives                         add              it ends the list, and goes alone afterwards
+    the handler fails                            halve            each half is tried, in order
+    the first message is due for a dead letter   set_first_apart  it goes alone, and the rest follows
+
+A pause does not show its cause, so ``on_pause`` tries the explanations in turn. The first row that applies decides:
+
+    Pause                                        Likely cause                     After the wait
+    with ``retry_after``, up to three in a row   a rate limit                     the same part is tried again
+    the list's first other pause                 an outage                        the first message goes alone
+    any later pause                              one message, or the length       each half is tried, without repeats
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from typing import NamedTuple
 
 from jmsish.app.history import FIRST_DELIVERY
 from jmsish.app.job import Job
+
+# A rate limit may allow one call after each wait, which a single message must not use up. One repeat would be too few,
+# because another process can take that call first.
+_MAX_REPEATS = 3
 
 
 def may_join_list(job: Job) -> bool:
     """Return whether a message may share a call. A redelivery may be the one that has crashed a process."""
     return job.history is FIRST_DELIVERY
+
+
+class Part(NamedTuple):
+    """The messages of a list that are tried in one call."""
+
+    jobs: list[Job]
+    repeats: int = _MAX_REPEATS
+    """How often the part may still be tried as it is after a pause with ``retry_after``."""
 
 
 class ListPlan:
@@ -40,28 +60,43 @@ class ListPlan:
         self.redelivery: Job | None = None
         """The message that has ended the list, and comes after it."""
         self._free_bytes = math.inf if max_bytes is None else max_bytes
-        self._parts: list[list[Job]] = [[]]  # the next one to try is the last
+        self._parts = [Part([])]
+        """The parts to try, of which the last is next."""
+        self._has_had_outage = False
 
     def add(self, job: Job) -> None:
         """Take the next message from the broker. Call this only while there is ``room``."""
         if not may_join_list(job):
             self.redelivery, self.room = job, 0
             return
-        self._parts[0].append(job)
+        self._parts[0].jobs.append(job)
         self._free_bytes -= len(job.delivery.payload)
         self.room = self.room - 1 if self._free_bytes > 0 else 0
 
-    def take_next(self, leaves_out: Callable[[Job], bool]) -> list[Job]:
-        """Remove and return the next part to try, without the messages that ``leaves_out`` has disposed of.
-
-        The result is empty once all parts have been taken.
-        """
+    def take_next(self, leaves_out: Callable[[Job], bool]) -> Part | None:
+        """Remove and return the next part to try, without the messages that ``leaves_out`` has disposed of."""
         while self._parts:
-            if part := [job for job in self._parts.pop() if not leaves_out(job)]:
-                return part
-        return []
+            part = self._parts.pop()
+            if jobs := [job for job in part.jobs if not leaves_out(job)]:
+                return Part(jobs, part.repeats)
+        return None
 
-    def on_failure(self, part: list[Job], is_outage: bool) -> None:
-        """Split a part of several messages that has failed."""
-        split = 1 if is_outage else len(part) // 2
-        self._parts += part[split:], part[:split]
+    def repeat(self, part: Part) -> None:
+        self._parts.append(part)
+
+    def halve(self, part: Part, repeats: int = _MAX_REPEATS) -> None:
+        middle = len(part.jobs) // 2
+        self._parts += Part(part.jobs[middle:], repeats), Part(part.jobs[:middle], repeats)
+
+    def set_first_apart(self, part: Part) -> None:
+        self._parts += Part(part.jobs[1:]), Part(part.jobs[:1])
+
+    def on_pause(self, part: Part, has_retry_after: bool) -> None:
+        """Choose how to go on with a part of several messages whose call has paused."""
+        if has_retry_after and part.repeats:
+            self.repeat(Part(part.jobs, part.repeats - 1))
+        elif self._has_had_outage:
+            self.halve(part, repeats=0)
+        else:
+            self._has_had_outage = True
+            self.set_first_apart(part)

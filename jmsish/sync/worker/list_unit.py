@@ -6,7 +6,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from jmsish.app.job import Job
-from jmsish.app.lists import ListPlan, may_join_list
+from jmsish.app.lists import ListPlan, Part, may_join_list
 from jmsish.app.policy import Cause
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
@@ -80,50 +80,85 @@ class ListUnit(Unit):
     def _handle_parts(self, plan: ListPlan) -> None:
         """Bring each message of the list to its commit. A stop allows the first call, and gives back what is left."""
         while part := plan.take_next(self._discard_if_expired):
-            if len(part) == 1:
-                self._resolve(part[0])
+            if len(part.jobs) == 1:
+                self._resolve(part.jobs[0])
             else:
                 self._attempt_list(plan, part)
             if self._is_stopping() and self._jobs and self._jobs[0] is not plan.redelivery:
                 raise Abandoned
 
     def _discard_if_expired(self, job: Job) -> bool:
-        """Treat a message that has expired in hand like one that has expired unread."""
-        is_untouched = job.needs_handler and job.progress.paused_at is None  # otherwise the retry policy decides
-        if not (job.expires_in <= 0 and is_untouched and self._receiver.discard_if_expired(job.delivery)):
+        """Treat a message that has expired in hand like one that has expired unread. Return whether it is gone."""
+        if job.expires_in > 0 or not job.needs_handler:
             return False
-        self._jobs.remove(job)
-        return True
+        # A paused message that expires is dead-lettered instead, as without lists.
+        if job.reported_pause is not None:
+            job.check_expiry()
+            return False
+        if is_discarded := self._receiver.discard_if_expired(job.delivery):
+            self._jobs.remove(job)
+        return is_discarded
 
-    def _attempt_list(self, plan: ListPlan, jobs: list[Job]) -> None:
-        """Call the handler once for the oldest messages in hand. Settle them, or have the plan split them."""
+    def _attempt_list(self, plan: ListPlan, part: Part) -> None:
+        """Call the handler once for the oldest messages in hand. Settle them, or give them back to the plan."""
+        if not self._prepare_call(plan, part):
+            return
+        jobs = part.jobs
         first = jobs[0]
-        self._committer.check(first)
-        if not all(job.needs_handler for job in jobs) or not self._get_permit(first):
-            return plan.on_failure(jobs, is_outage=not first.needs_handler)  # a dead letter is due, and goes alone
         first.followers = jobs[1:]
         try:
             with self._receiver.trace_list([job.message for job in jobs]):
                 self._call_handler(first)
         except Exception as error:
-            return plan.on_failure(jobs, is_outage=self._record_failure(first, len(jobs), error))
+            self._record_failure(plan, part, error)
+            return
         except BaseException:
-            del self._jobs[: len(jobs)]  # the handler has ended the worker, so the broker must count these deliveries
+            # The handler has ended the worker, so the broker must count these deliveries.
+            del self._jobs[: len(jobs)]
             raise
         finally:
             first.followers = ()
         self._settle_list(jobs)
 
-    def _record_failure(self, first: Job, size: int, error: Exception) -> bool:
-        """Pause the first message and return True if a dependency is down. Any other failure uses no attempt."""
-        first.record_handler_error(error)
-        if first.failure is not None and first.failure.cause is Cause.UNAVAILABLE:
-            self._decide(first)
+    def _prepare_call(self, plan: ListPlan, part: Part) -> bool:
+        """Wait out a pause, and get a permit. Return False if the part has gone back to the plan instead."""
+        first = part.jobs[0]
+        self._committer.check(first)
+        if first.backoff is not None:
+            self._back_off(first)
+        # A message that is due to be dead-lettered must be alone for that.
+        if not first.needs_handler or not self._get_permit(first):
+            plan.set_first_apart(part)
+            return False
+        # Messages may have expired during those waits.
+        jobs = [job for job in part.jobs if not self._discard_if_expired(job)]
+        if len(jobs) < len(part.jobs):
+            plan.repeat(part._replace(jobs=jobs))
+        elif not all(job.needs_handler for job in jobs):
+            plan.halve(part)
+        else:
             return True
-        first.failure = None
         self._state.permits.end_call(self, self._now())
-        self.reporter.on_failed_list(first, size, error)
         return False
+
+    def _record_failure(self, plan: ListPlan, part: Part, error: Exception) -> None:
+        """Give a failed part back to the plan, without using an attempt. Its first message waits out a pause."""
+        first = part.jobs[0]
+        first.record_handler_error(error)
+        failure = first.failure
+        assert failure is not None
+        # With a ``max_pause`` of 0, the policy would dead-letter the first message, which may be innocent.
+        if failure.cause is Cause.UNAVAILABLE and first.listener.policy.max_pause != 0:
+            # Begin the pause anew, so that only a call of the message's own can end in a dead letter at ``max_pause``.
+            first.progress.paused_at = None
+            first.progress.pauses = 0
+            self._decide(first)
+            plan.on_pause(part, has_retry_after=failure.retry_after is not None)
+        else:
+            first.failure = None
+            self._state.permits.end_call(self, self._now())
+            self.reporter.on_failed_list(first, len(part.jobs), error)
+            plan.halve(part)
 
     def _settle_list(self, jobs: list[Job]) -> None:
         following = next(iter(self._jobs[len(jobs) :]), None)

@@ -1,7 +1,11 @@
+from functools import partial
 from types import SimpleNamespace
 
 from jmsish.app.history import FIRST_DELIVERY, History
 from jmsish.app.lists import ListPlan
+
+pause = partial(ListPlan.on_pause, has_retry_after=False)
+pause_with_retry_after = partial(ListPlan.on_pause, has_retry_after=True)
 
 
 def create_job(name, size=1, history=FIRST_DELIVERY):
@@ -15,13 +19,13 @@ def create_plan(names, size=10):
     return plan
 
 
-def play(plan, guilty="", is_outage=False, expired=""):
+def play(plan, guilty="", step=ListPlan.halve, expired=""):
     """Return the parts in the order in which they are tried."""
     tried = []
     while part := plan.take_next(lambda job: job.name in expired and bool(tried)):
-        tried.append("".join(job.name for job in part))
-        if len(part) > 1 and set(tried[-1]) & set(guilty):
-            plan.on_failure(part, is_outage)
+        tried.append("".join(job.name for job in part.jobs))
+        if len(part.jobs) > 1 and set(tried[-1]) & set(guilty):
+            step(plan, part)
     return " ".join(tried)
 
 
@@ -48,7 +52,16 @@ def test_halves_are_tried_in_order():
 
 
 def test_outage_sets_only_the_first_message_apart():
-    assert play(create_plan("abcde"), guilty="a", is_outage=True) == "abcde a bcde"
+    assert play(create_plan("abcde"), guilty="a", step=pause) == "abcde a bcde"
+
+
+def test_later_pauses_halve():
+    assert play(create_plan("abcde"), guilty="e", step=pause) == "abcde a bcde bc de d e"
+
+
+def test_retry_after_repeats_a_part_until_the_halving_begins():
+    tried = play(create_plan("abcde"), guilty="e", step=pause_with_retry_after)
+    assert tried == 4 * "abcde " + "a " + 4 * "bcde " + "bc de d e"
 
 
 def test_part_that_has_wholly_expired_is_passed_over():
