@@ -15,7 +15,7 @@ also rises when a connection is lost. Each way in which a delivery can end unfin
     8 crashes, or 30 if they may mislead  a dead letter
     8 stalls, or 8 consumer timeouts      a dead letter
     each failure or return                the listener asks for half as many such messages, starting with 64
-    2 returns, in a group                 the listener asks for one such message at a time: see ``returns``
+    2 returns, in a group or for a list   the listener asks for one such message at a time: see ``returns``
     ... with a max_deliveries above 4     the same after 3 returns
     19 returns                            a dead letter, before the broker deletes it
 """
@@ -52,6 +52,8 @@ class Evidence(NamedTuple):
     is_private: bool = False
     """Whether no other process can have had the message, as for a plain topic subscriber."""
     is_grouped: bool = False
+    is_for_lists: bool = False
+    """Whether the listener has a ``list_size``."""
     favours_order: bool = False
     """Whether holding fewer messages would reorder them, on a broker that has no delivery limit."""
 
@@ -125,8 +127,8 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     count = max(failures, returns)
     is_unlimited = count == 0 or (evidence.favours_order and count < _FAILURES_FOR_ORDER)
     max_held = UNLIMITED if is_unlimited else max(_MAX_HELD >> (count - 1), 1)
-    if evidence.is_grouped and returns >= count_returns_together(policy):
-        # Take the group's messages singly. A clean stop then returns nothing, so it neither reorders nor counts.
+    if (evidence.is_grouped or evidence.is_for_lists) and returns >= count_returns_together(policy):
+        # Take the messages singly. A clean stop then returns nothing, so it neither reorders nor counts.
         max_held = 1
     return History(crashes, attempts, returns, is_suspect, is_near_deletion, max_held, reason)
 

@@ -509,6 +509,7 @@ def examine(
         is_younger_than_listener=sent_at > (state.subscribed_at or sent_at),
         is_private=source.is_private,
         is_grouped=message._read_group() is not None,
+        is_for_lists=listener.settings.flow.list_size is not None,
         favours_order=vendor.appends_returns,
     )
     return judge(evidence, known, listener.policy), known

@@ -13,6 +13,9 @@ fetched:
 
 After two returns, the consumer takes a group's messages one at a time instead. A clean stop then finishes the message
 that the consumer has asked for, and leaves the others untouched in the queue, whatever limit a policy has set.
+
+A listener with ``list_size`` returns a whole list at once, so it treats all of its messages as one group. Only beside a
+suspect does that not apply: no message without a real group is held through a crash.
 """
 
 from __future__ import annotations
@@ -75,6 +78,7 @@ class ReturnedMessages:
         self._connection = consumer.session.connection
         self._dispatcher = dispatcher
         self._state = dispatcher.state
+        self._takes_lists = dispatcher.flow.list_size is not None
         self._policies = [listener.policy for listener in dispatcher.listeners.values()]
         self._returns_together = min(map(count_returns_together, self._policies))
         self._has_looked = False
@@ -93,18 +97,13 @@ class ReturnedMessages:
         That is so if giving the suspect back could reorder a group, and the suspect can afford the return that another
         suspect's crash would cost it.
         """
-        has_place = (
-            self.applies and count_returns(suspect)[1] > 0 and (self.are_held or is_grouped(self._consumer, suspect))
-        )
-        return has_place and self._count_spare(suspect) >= 0
+        if not self.applies or count_returns(suspect)[1] == 0 or self._count_spare(suspect) < 0:
+            return False
+        return is_grouped(self._consumer, suspect) or self._holds_group()
 
     def must_finish(self, delivery: Delivery) -> bool:
         """Return whether a message must be handled even at a stop, because a return would reorder its group."""
-        return (
-            self.applies
-            and count_returns(delivery)[1] >= self._returns_together
-            and is_grouped(self._consumer, delivery)
-        )
+        return self.applies and count_returns(delivery)[1] >= self._returns_together and self._keeps_order_of(delivery)
 
     def receive_last(self) -> Procedure[Delivery | None]:
         """Wait for what the closing consumer has asked for. Return the next message if ``must_finish`` holds for it."""
@@ -169,9 +168,19 @@ class ReturnedMessages:
         elif unfinished:
             self._state.sole_returns.pop(consumer.destination, None)
 
+    def _keeps_order_of(self, delivery: Delivery) -> bool:
+        return self._takes_lists or is_grouped(self._consumer, delivery)
+
+    def _holds_group(self) -> bool:
+        """Return whether the returned messages are held for the sake of a real group."""
+        if self.are_held and self._takes_lists:
+            # Copy the buffer, because a message may arrive in another thread.
+            return any(is_grouped(self._consumer, each) for each in self._consumer.buffer.copy())
+        return self.are_held
+
     def _needs_fetch(self, delivery: Delivery) -> bool:
         has_followers = self.applies and self._may_have_followers(delivery)
-        return has_followers and is_grouped(self._consumer, delivery) and self._count_spare(delivery) > 0
+        return has_followers and self._keeps_order_of(delivery) and self._count_spare(delivery) > 0
 
     def _may_have_followers(self, delivery: Delivery) -> bool:
         """Return whether further returned messages may follow this message in the queue."""

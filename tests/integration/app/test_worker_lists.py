@@ -13,7 +13,14 @@ import jmsish.aio
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.scenarios.blame_scenarios import Site
-from tests.support.scenarios.list_scenarios import ListScenarios, collect, fail_on, send_backlog, spell
+from tests.support.scenarios.list_scenarios import (
+    ListScenarios,
+    check_order_through_deployments,
+    collect,
+    fail_on,
+    send_backlog,
+    spell,
+)
 from tests.support.scenarios.shared_commit_scenarios import numbers
 
 
@@ -57,6 +64,29 @@ def test_waiting_list_fills_where_the_prefetch_starts_at_zero(app, profile):
             site.send(*numbers(40))
             wait_for(lambda: calls)
     assert calls == [numbers(40)]
+
+
+@pytest.mark.slow
+def test_deployment_keeps_the_order_of_an_exclusive_quorum_queue(app):
+    with open_site(profile="rabbitmq") as site:
+        site.source = "exclusive"
+        check_order_through_deployments(site, app, jmsish.DependencyDown)
+
+
+@pytest.mark.slow
+def test_messages_that_were_fetched_for_their_order_go_back_before_a_suspect_is_called():
+    with open_site(profile="rabbitmq") as site, jmsish.JMSTemplate(site.url) as jms:
+        worker = jmsish.Worker(site.url)
+
+        def wait_for_the_others(bodies, context):
+            if bodies == ["a"]:
+                wait_for(lambda: jms.queue_info("in").available == 3)
+
+        calls = collect(site, worker, wait_for_the_others, max_deliveries=2)
+        send_backlog(site, "abcd")
+        site.fail_deliveries(1, count=4)
+        run_until(worker, processed=4)
+    assert spell(calls) == "a b c d"
 
 
 def test_large_messages_make_shorter_lists(site, app):
