@@ -33,7 +33,7 @@ HIDDEN_MEMBERS = """
 
 autodoc_default_options = {"members": True}
 autodoc_member_order = "groupwise"
-autodoc_mock_imports = [] if find_spec("proton") else ["proton", "jmsish.engine.proton"]
+autodoc_mock_imports = [] if find_spec("proton") else ["proton"]
 autodoc_typehints = "description"
 autodoc_typehints_description_target = "documented_params"
 autodoc_type_aliases = {"Body": "Body"}

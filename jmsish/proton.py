@@ -1,6 +1,7 @@
 """Convert messages to and from ``proton.Message``, to migrate a Qpid Proton application piece by piece.
 
-This module needs the ``proton`` extra and works with either engine.
+This module works with either engine. It needs python-qpid-proton 0.37 or later, from the ``proton`` extra or from the
+operating system.
 """
 
 from __future__ import annotations
@@ -8,13 +9,20 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from jmsish._util.extras import install_hint
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.snapshot import encode_snapshot
-from jmsish.engine.proton import bindings
 from jmsish.errors import MessageFormatError
 from jmsish.message import Message
 from jmsish.message.factory import decode_message
 from jmsish.types import Array, Described
+
+try:
+    import proton
+except ImportError as error:
+    raise ImportError(
+        f"python-qpid-proton is required but cannot be imported ({error}); install it with: {install_hint('proton')}"
+    ) from error
 
 __all__ = ["from_proton", "to_proton"]
 
@@ -40,12 +48,12 @@ def to_proton(message: Message) -> Any:
     """
     if not isinstance(message, Message):
         raise TypeError(f"expected a jmsish message, not {type(message).__module__}.{type(message).__name__}")
-    converted = bindings.Message()
+    converted = proton.Message()
     try:
         encoded = encode_snapshot(message)
         _check_fits(ReceivedMessage(encoded))
         converted.decode(encoded)
-    except (ValueError, TypeError, KeyError, bindings.ProtonException) as error:
+    except (ValueError, TypeError, KeyError, proton.ProtonException) as error:
         raise MessageFormatError(f"cannot convert the message to a proton.Message: {error}") from error
     for section in ("instructions", "annotations", "properties", "body"):
         setattr(converted, section, _copy_binaries(getattr(converted, section)))
@@ -86,9 +94,9 @@ def _copy_binaries(value: Any) -> Any:
         return {_copy_binaries(key): _copy_binaries(item) for key, item in value.items()}
     if isinstance(value, list):
         return [_copy_binaries(item) for item in value]
-    if isinstance(value, bindings.Described):
+    if isinstance(value, proton.Described):
         value.value = _copy_binaries(value.value)
-    elif isinstance(value, bindings.Array):
+    elif isinstance(value, proton.Array):
         value.elements = tuple(map(_copy_binaries, value.elements))
     return value
 
@@ -109,11 +117,11 @@ def from_proton(message: Any) -> Message:
         TypeError: ``message`` is not a ``proton.Message``.
         MessageFormatError: Proton cannot encode the message, or its body contradicts its JMS type annotation.
     """
-    if not isinstance(message, bindings.Message):
+    if not isinstance(message, proton.Message):
         raise TypeError(f"expected a proton.Message, not {type(message).__module__}.{type(message).__name__}")
     try:
         source = ReceivedMessage(bytes(message.encode()))
         source.check()
-    except (ValueError, TypeError, KeyError, OverflowError, bindings.ProtonException) as error:
+    except (ValueError, TypeError, KeyError, OverflowError, proton.ProtonException) as error:
         raise MessageFormatError(f"cannot convert the proton.Message: {error}") from error
     return decode_message(source)

@@ -28,7 +28,7 @@ from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, non_negative_int, positive_int, seconds
-from jmsish.engine.selection import ENGINES
+from jmsish.engine.selection import ENGINES, resolve_engine
 
 DEFAULT_FILE = "orders.csv"
 DEFAULT_TRACED_ORDERS = 12
@@ -240,9 +240,10 @@ def format_heading(arguments: argparse.Namespace, file: OrderFile, demo: Run) ->
     embedded = "the embedded broker, " + ("over TCP" if arguments.tcp else "in memory")
     broker_label = embedded if arguments.url is None else parse_target(arguments.url, {}).url  # omits the credentials
     fails = f"1 in {demo.plan.fail_every} fails" if demo.plan.fail_every else "no order fails"
+    engine = resolve_engine(arguments.engine or parse_target(demo.url, {}).alternatives[0].options.engine)
     return (
         f"{len(file.orders):,} orders from {name} ({format_names[file.format]}); {broker_label}; "
-        f"{fails}, {demo.plan.max_attempts} attempts, prefetch {arguments.prefetch}"
+        f"{engine} engine; {fails}, {demo.plan.max_attempts} attempts, prefetch {arguments.prefetch}"
     )
 
 

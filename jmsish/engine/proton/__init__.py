@@ -1,1 +1,1 @@
-"""Internal: the Qpid Proton backend. This is the only package that imports python-qpid-proton."""
+"""Internal: the Qpid Proton backend. This is the only package that calls Proton's C functions."""

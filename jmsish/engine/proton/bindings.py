@@ -27,11 +27,6 @@ if (_version := tuple(getattr(proton, "VERSION", ())))[:2] != (0, 40):
 
 from cproton_ffi import ffi, lib  # noqa: E402 - absent from older versions
 
-Array = proton.Array
-Described = proton.Described
-Message = proton.Message
-ProtonException = proton.ProtonException
-
 Pointer = NewType("Pointer", int)
 """A C address. A function that returns NULL gives a false value."""
 

@@ -1,4 +1,4 @@
-"""Conversion between jmsish messages and proton.Message."""
+"""Conversion between jmsish messages and proton.Message. CI also runs this file on the distribution's Proton."""
 
 import uuid
 
@@ -7,6 +7,7 @@ import pytest
 import jmsish
 from jmsish.codec.message import ReceivedMessage
 from jmsish.message.factory import message_from
+from tests.support.engine.markers import needs_proton
 
 proton = pytest.importorskip("proton", reason="needs the proton extra")
 
@@ -120,7 +121,7 @@ def test_binary_body_outlives_the_proton_message():
     assert bodies == [bytes([number]) * 100 for number in range(20)]
 
 
-@pytest.mark.parametrize("engine", ["native", "proton"])
+@pytest.mark.parametrize("engine", ["native", pytest.param("proton", marks=needs_proton)])
 def test_converted_message_can_be_sent(engine):
     with jmsish.EmbeddedBroker(engine=engine) as broker, jmsish.connect(broker.url, engine=engine) as connection:
         session = connection.create_session()

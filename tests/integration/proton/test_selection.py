@@ -11,6 +11,7 @@ import pytest
 
 import jmsish
 import jmsish.aio
+from jmsish.cli.main import main
 from tests.support.engine.markers import needs_proton
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -44,8 +45,11 @@ def test_unknown_engine_raises(monkeypatch):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("module", "reason"), [("None", "cannot be imported"), ("Old", "0.37.0 is installed")])
-def test_unavailable_proton_gives_the_install_command(module, reason):
+@pytest.mark.parametrize(
+    ("module", "reason", "refusals"), [("None", "cannot be imported", 4), ("Old", "0.37.0 is installed", 3)]
+)
+def test_unavailable_proton_gives_the_install_command(module, reason, refusals):
+    """Only the engine refuses an old Proton; the converters accept it."""
     program = f"""
 import sys
 class Old:
@@ -65,7 +69,7 @@ with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url):
             print(error)
 """
     errors = run_python("-c", program).stdout.splitlines()
-    assert len(errors) == 4
+    assert len(errors) == refusals
     assert all(reason in error and 'pip install "python-qpid-proton>=0.40,<0.41"' in error for error in errors)
 
 
@@ -121,6 +125,22 @@ def test_demo_runs_both_sides_on_proton():
     assert json.loads(done.stdout)["holds"]
     assert '-> @open(16) [container-id="jmsish:' in done.stderr
     assert '-> @open(16) [container-id="jmsish-broker' in done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("arguments", "variable", "engine"),
+    [
+        ([], "", "native"),
+        pytest.param(["--engine", "proton"], "", "proton", marks=needs_proton),
+        pytest.param(["--option", "engine=proton"], "", "proton", marks=needs_proton),
+        pytest.param([], "proton", "proton", marks=needs_proton),
+    ],
+)
+def test_demo_names_its_engine(arguments, variable, engine, monkeypatch, capsys):
+    monkeypatch.setenv("JMSISH_ENGINE", variable)
+    assert main(["demo", "--limit", "1", *arguments]) == 0
+    assert f"; {engine} engine;" in capsys.readouterr().out.splitlines()[0]
 
 
 @needs_proton

@@ -1,14 +1,21 @@
 """Marks for tests that depend on the engine."""
 
-from importlib.util import find_spec
-
 import pytest
 
-from jmsish.engine.selection import resolve_engine
+from jmsish.engine.selection import load_backend, resolve_engine
 
 ON_PROTON = resolve_engine(None) == "proton"
 
-needs_proton = pytest.mark.skipif(find_spec("proton") is None, reason="needs the proton extra")
+
+def _has_proton_engine():
+    try:
+        load_backend("proton")
+    except ImportError:
+        return False
+    return True
+
+
+needs_proton = pytest.mark.skipif(not _has_proton_engine(), reason="needs the proton extra")
 
 
 def native_only(reason):
