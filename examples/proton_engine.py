@@ -9,9 +9,13 @@ Set PN_TRACE_FRM=1 to see Proton's own frame trace.
 import sys
 import uuid
 
-import proton
-
 import jmsish
+
+try:
+    import proton
+except ImportError:
+    sys.exit("This example needs the proton extra and a C compiler: pip install '.[proton]'")
+
 from jmsish.proton import from_proton, to_proton
 
 

@@ -3,8 +3,11 @@
 import os
 import sys
 
-from sqlalchemy import create_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+try:
+    from sqlalchemy import create_engine
+    from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+except ImportError:
+    sys.exit("This example needs SQLAlchemy 2: pip install sqlalchemy")
 
 import jmsish
 from jmsish.contrib.sqlalchemy import Outbox

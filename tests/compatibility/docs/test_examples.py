@@ -1,14 +1,21 @@
 """Run each example in its own process."""
 
+import os
+import subprocess
+import sys
+
 import pytest
 
 import jmsish
-from tests.support.docs.pages import PYTEST, ROOT, read, run_python
+from tests.support.docs.pages import ROOT, read, run_python
 
 EXAMPLES = ROOT / "examples"
 NAMES = sorted(path.name for path in EXAMPLES.glob("*.py"))
 # tests/integration/proton runs the Proton example.
 SCRIPTS = [name for name in NAMES if name != "proton_engine.py" and not name.startswith("test_")]
+PROTON_TESTS = ("examples/test_proton_client.py", "examples/test_proton_transactions.py")
+# With no other plugin and no -c, pytest finds its settings as it does for a user.
+PLAIN_PYTEST = ("-m", "pytest", "-q", "-p", "jmsish.pytest_plugin", "-p", "no:cacheprovider")
 
 
 def test_every_example_is_listed():
@@ -33,7 +40,29 @@ def test_example_over_tcp(script):
 
 @pytest.mark.slow
 def test_pytest_examples():
-    assert (
-        "10 passed"
-        in run_python(*PYTEST, "--rootdir=.", "test_with_fixtures.py", "test_with_harness.py", cwd=EXAMPLES).stdout
-    )
+    result = run_python(*PLAIN_PYTEST, "examples/test_with_fixtures.py", "examples/test_with_harness.py", cwd=ROOT)
+    assert "10 passed" in result.stdout
+
+
+def test_proton_examples():
+    pytest.importorskip("proton", reason="needs the proton extra")
+    assert "3 passed" in run_python(*PLAIN_PYTEST, *PROTON_TESTS, cwd=ROOT).stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("package", "arguments"),
+    [
+        ("proton", ["examples/proton_engine.py"]),
+        ("proton", [*PLAIN_PYTEST, *PROTON_TESTS]),
+        ("sqlalchemy", ["examples/applications/sqlalchemy_shop.py"]),
+        ("django", ["examples/applications/django_shop/manage.py"]),
+    ],
+)
+def test_example_without_its_extra_says_what_to_install(package, arguments, tmp_path, monkeypatch):
+    (tmp_path / f"{package}.py").write_text("raise ModuleNotFoundError")
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{ROOT}")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    result = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=200)
+    assert "pip install" in result.stdout + result.stderr
+    assert "Traceback" not in result.stderr

@@ -28,6 +28,8 @@ def jmsish_commands(page):
 @pytest.mark.parametrize("page", [page for page in pages_with("python") if page not in RUN_ELSEWHERE])
 def test_python_blocks_run(page, tmp_path):
     source = "\n".join(code_blocks(page, "python"))
+    if "import proton" in source:
+        pytest.importorskip("proton", reason="needs the proton extra")
     (tmp_path / "page.py").write_text(source, encoding="utf-8")
     runner = (*PYTEST, "--rootdir=.") if "\ndef test_" in source else ()
     result = run_python("-W", "error", *runner, "page.py", cwd=tmp_path)
