@@ -82,9 +82,9 @@ def test_refused_commit_pauses_the_worker(url, create_queue):
     assert (worker.health.dead_lettered, drain_queue(url, orders)) == (0, [])
 
 
-def test_first_example_of_the_readme(url, admin):
+def test_first_example_of_the_readme(url, admin, capsys):
     admin.declare_queue("orders")
-    admin.declare_queue("invoices")
     example = re.search(r"```python\n(.*?)```", (ROOT / "README.md").read_text(encoding="utf-8"), re.DOTALL)[1]
     exec(example.replace("broker.url", repr(url)), {})
-    assert (drain_queue(url, "orders"), drain_queue(url, "invoices")) == ([], ["invoice for order 1"])
+    assert re.findall(r"got (\w+)", capsys.readouterr().out) == ["m1", "m1", "m2", "m3"]
+    assert drain_queue(url, "orders") == []
