@@ -38,7 +38,7 @@ class ClientBrowser(ClientConsumer):
         self._to_skip = Counter(self._returned)
         super().attach_link()
 
-    def _prepare_link(self, link: Link) -> None:
+    def prepare_link(self, link: Link) -> None:
         """Do nothing, because a browser neither streams bodies nor redelivers."""
 
     def credit_window(self) -> int:

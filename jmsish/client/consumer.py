@@ -18,39 +18,32 @@ from collections.abc import Callable, Hashable, Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client import links
+from jmsish.client.attachment import LinkAttachment
 from jmsish.client.discards import Discard
 from jmsish.client.drain import LinkDrain
-from jmsish.client.errors import copy_error, error_from_peer, typed_error
-from jmsish.client.link_state import ATTACHING, CLOSING, LinkOwner
+from jmsish.client.errors import copy_error
+from jmsish.client.link_state import LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
-from jmsish.client.reattach import redirect_hint
 from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
-from jmsish.client.vendor import Probe
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.message import Reader, delivery_count_of, split_header
 from jmsish.codec.states import RELEASED, AmqpError
-from jmsish.codec.termini import Target
 from jmsish.destination import Destination, wire_name
 from jmsish.engine.delivery import Delivery
 from jmsish.engine.link import Link
 from jmsish.errors import (
     IllegalStateError,
     InvalidDestinationError,
-    InvalidSelectorError,
     JMSError,
     MessageFormatError,
     OperationTimeoutError,
-    UnsupportedFeatureError,
 )
-from jmsish.events import DeliveriesLost, LinkReattached
 from jmsish.modes import AcknowledgeMode
 from jmsish.profiles.profile import DURABLE, SELECTORS, SHARED, TOPIC_CONSUMERS
-from jmsish.types import Int, Symbol
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
@@ -102,8 +95,7 @@ class ClientConsumer(LinkOwner):
         """Where the next link resumes, if the broker does not remember that. Only the vendor's code interprets it."""
         self.check_delivery: Callable[[Delivery], bool] | None = None
         """Set by a `Probe` that distrusts the link. It returns False if a message has made it end the consumer."""
-        self._probe: Probe | None = None
-        """The probe that the pending attach carries."""
+        self.attachment = LinkAttachment(self)
         self._prepared_link: Link | None = None
         """The link for which `redelivery` was chosen. A newer one gets no credit until its attach has been handled."""
         self.link_replaced = False
@@ -111,10 +103,6 @@ class ClientConsumer(LinkOwner):
 
         If so, the buffer holds messages from the new link, which has not been drained.
         """
-        self._is_suspended = False
-        """The consumer has no link because the session's transaction coordinator is unreachable."""
-        self._is_replacing_link = False
-        """The consumer has detached its link in order to attach another, and awaits the peer's response."""
         self.reconnect_waiter = ReconnectWaiter("consumer")
 
         self.buffer: deque[Delivery] = deque()
@@ -225,77 +213,13 @@ class ClientConsumer(LinkOwner):
                 self.session.connection.profile.require(feature)
 
     def attach_link(self) -> None:
-        """Write the attach frame. Raise `IllegalStateError` if the subscription conflicts with an open one."""
-        controller = self.session.controller
-        self._is_suspended = controller is not None and controller.is_unreachable and not self.browsing
-        if not self._is_suspended:
-            self._attach(self.session.connection.vendor.probe(self))
-
-    def _attach(self, probe: Probe | None) -> None:
-        connection = self.session.connection
-        # A broker could take the probe for a change of the subscription's filter, and delete its messages.
-        subscription = self.subscription if probe is None else None
-        self._probe, self.check_delivery = probe, None
-        capabilities: tuple[str, ...] = ()
-        if subscription is None:
-            name = connection.unique_name(f"receiver:{self.destination.name}")
-        else:
-            name = connection.subscriptions.register(self)
-            if self.queue_address is not None:
-                subscription = None  # To the broker, this is a queue's consumer.
-            elif subscription.shared and not connection.offers(links.SHARED_SUBSCRIPTIONS):
-                # The broker did not offer this on the connection, but may still offer it on the link.
-                capabilities = (links.SHARED_SUBSCRIPTIONS,)
-        filters = links.jms_filters(self.selector, self.no_local) | connection.vendor.source_filters(self)
-        if probe is not None:
-            filters |= probe.filters
-        presettled = self.browsing or self.session.mode is AcknowledgeMode.NONE
-        source = links.consumer_source(
-            connection,
-            self.destination,
-            self._reattach_policy.redirect_address or self.queue_address or self.address,
-            filters=filters,
-            capabilities=connection.subscriptions.capabilities(subscription),
-            durable=subscription is not None and subscription.durable,
-            browsing=self.browsing,
-            presettled=presettled,
-        )
-        with links.convert_attach_errors("the consumer"):
-            self.link = self.session.engine_session.receiver(
-                name,
-                source=source,
-                target=Target(address=name),
-                snd_settle_mode=links.SETTLED if presettled else links.UNSETTLED,
-                properties={Symbol("priority"): Int(self.priority)} if self.priority else None,
-                desired_capabilities=capabilities,
-                max_message_size=connection.options.max_message_size or 0,
-                context=self,
-            )
+        self.attachment.attach()
 
     def on_attached(self) -> None:
-        link, connection = self.link, self.session.connection
-        if link is None or self.state is CLOSING or connection.vendor.is_refusal(link):
-            return
-        probe, self._probe = self._probe, None
-        try:
-            if probe is not None and not probe.accept(link):
-                self._replace_link(link, closed=True)
-                return
-            if (problem := links.find_unmet_request(link, connection, self.browsing)) is not None:
-                raise UnsupportedFeatureError(problem, scope="link")
-        except JMSError as error:
-            if self.state is ATTACHING:
-                fail(self.attached, error)
-                self.abandon()
-            else:
-                link.detach(closed=not self.is_durable)
-                self._fail_and_report(error)
-            return
-        self._on_link_accepted()
-        self._prepare_link(link)
-        self.replenish()
+        self.attachment.on_attached()
 
-    def _prepare_link(self, link: Link) -> None:
+    def prepare_link(self, link: Link) -> None:
+        """Choose the redelivery algorithm for a link that the broker has accepted, and allow the link credit."""
         connection = self.session.connection
         link.stream_threshold = connection.options.stream_threshold or 0
         self._prepared_link = link
@@ -303,14 +227,6 @@ class ClientConsumer(LinkOwner):
         if type(redelivery) is not type(self.redelivery):  # Otherwise keep what it has learnt on earlier links.
             self.redelivery = redelivery
         self.redelivery.on_attached(link)
-
-    def cancel_attach(self) -> Procedure[None]:
-        """Clean up after the call that was creating the consumer failed or was cancelled."""
-        link = self.link
-        if link is not None and link.attached and link.remote_source is not None and not self.closing:
-            yield from self.close()  # The broker has attached the link, so messages may be in flight.
-        else:
-            self.abandon()
 
     # Credit
 
@@ -503,7 +419,7 @@ class ClientConsumer(LinkOwner):
         if body is not None and body.delivery is delivery:
             body.fail(failure)
         self._prevent_partial_commit(failure)
-        self._fail_and_report(failure)
+        self.fail_and_report(failure)
 
     # Receiving
 
@@ -594,7 +510,7 @@ class ClientConsumer(LinkOwner):
             elif not wait:
                 return None
             if not (yield from self._wait_for_delivery(deadline)):
-                if connection.offline or self._is_suspended:
+                if connection.offline or self.attachment.is_suspended:
                     return None
                 wait, has_timed_out = False, True  # Poll once more, because a message may be in flight.
             self._check_failure()
@@ -657,7 +573,7 @@ class ClientConsumer(LinkOwner):
             return  # The broker has already deleted them, so they must stay with the sibling.
         idle = [other for other in self.session.siblings(self) if other.may_hold_unread and not other.listening]
         for other in idle:
-            yield from other.release_by_reattaching()
+            yield from other.attachment.release_by_reattaching()
         if requeued := [other for other in idle if not other.redelivery.keeps_buffer]:
             yield from self.session.requeue(requeued, self.session.connection.request_deadline())
 
@@ -862,110 +778,10 @@ class ClientConsumer(LinkOwner):
     # Link and connection failures
 
     def on_detached(self, error: AmqpError | None) -> None:
-        """Handle the broker's detach, which may be its response to ours."""
-        session, link = self.session, self.link
-        if self._is_replacing_link:
-            self._is_replacing_link = False
-            self._attach_replacement()
-            return
-        if self._probe is not None and link is not None and link.attached and self._probe.may_have_caused_refusal(link):
-            link.detach(closed=True)
-            self.link = None
-            self._attach_replacement()
-            return
-        if link is None:
-            return
-        if link.attached:
-            link.detach(closed=True)
-            if self.in_transaction and session.controller is not None:
-                session.controller.on_link_detached(self.label, error)
-        if self.closing:
-            self.on_link_ended(None)
-        elif session.is_active and self._reattach_policy.should_reattach(error, self.attached.done()):
-            self._reattach()
-        else:
-            self.on_link_ended(self._detach_error(error))
-
-    def _detach_error(self, error: AmqpError | None) -> JMSError:
-        was_refused = not self.attached.done()
-        if error is None:
-            if was_refused:
-                return InvalidDestinationError(f"{self.label}: the broker has no such destination", scope="link")
-            return JMSError(f"{self.label}: the broker detached the link", scope="link")
-        # Brokers use different keys for the name of the invalid field, so search the values.
-        is_bad_filter = error.condition == "amqp:invalid-field" and "filter" in map(str, (error.info or {}).values())
-        if was_refused and is_bad_filter and self.selector is not None:
-            return typed_error(InvalidSelectorError, self.label, error, "link")
-        hint = redirect_hint(error)
-        if was_refused:
-            connection = self.session.connection
-            hint += connection.vendor.refusal_hint(error)
-            hint += connection.provisioner.missing_queue_hint(self.destination, error)
-        return error_from_peer(self.label, error, "link", hint=hint)
-
-    def _reattach(self) -> None:
-        connection, prefetched = self.session.connection, len(self.buffer)
-        self._drop_link()
-        self.link_replaced = True
-        # Resume the call that waits for the drain, but do not call `drain.end`: the new link must get no credit until a
-        # requeue in progress has finished.
-        complete(self.drain.future)
-        self.wake_receiver()
-        if self.attached.done():
-            self.attached = StepFuture()
-            connection.emit(LinkReattached(self.destination))
-        if prefetched and not self.browsing:
-            connection.emit(DeliveriesLost((self.destination,), prefetched, 0))
-        self.attach_link()
-
-    def suspend(self) -> None:
-        """Give up the link, and with it every delivery so far, until `resume`."""
-        link, self._is_suspended = self.link, True
-        if link is None or not link.attached:
-            return
-        if self.buffer:
-            self.session.connection.emit(DeliveriesLost((self.destination,), len(self.buffer), 0))
-        for delivery in self.take_unread():
-            self.session.deliveries.send_outcome(delivery, RELEASED)
-        self._replace_link(link, closed=self._probe is not None or not self.is_durable)
-        self.link_replaced = True
-        complete(self.drain.future)
-
-    def resume(self, refusal: JMSError | None) -> None:
-        """Attach a new link if the consumer is suspended, or fail it with `refusal`."""
-        if self._is_suspended and refusal is not None:
-            self._fail_and_report(refusal)
-        elif self._is_suspended and not self._is_replacing_link:
-            self._attach_replacement()
-
-    def release_by_reattaching(self) -> Procedure[None]:
-        """Let a sibling have the unread messages, if only a detach can return them."""
-        link = self.link
-        if not self.can_release_by_detaching or self.closing or link is None or not self.attached.done():
-            return
-        if link.attached and self.may_hold_unread:
-            self.attached = StepFuture()
-            self._replace_link(link, closed=not self.is_durable)
-            yield self.attached, self.session.connection.request_deadline()
-
-    def _replace_link(self, link: Link, closed: bool) -> None:
-        link.detach(closed=closed)
-        self._is_replacing_link = True
-        self._drop_link()
-
-    def _attach_replacement(self) -> None:
-        if self.closing or self.failure is not None or self.session.engine_session.output_closed:
-            return
-        try:
-            if self._is_suspended:
-                self.attach_link()
-            else:
-                self._attach(probe=None)
-        except JMSError as error:
-            self._fail_and_report(error)
+        self.attachment.on_detached(error)
 
     def on_interrupted(self, interruption: Interrupted) -> None:
-        self._is_replacing_link = self._is_suspended = False
+        self.attachment.on_interrupted()
         super().on_interrupted(interruption)
         self._prepared_link = self.queue_address = None
         self.link_replaced = True
@@ -978,7 +794,7 @@ class ClientConsumer(LinkOwner):
         if self.session.closed:
             self.abandon()
 
-    def _drop_link(self) -> None:
+    def drop_link(self) -> None:
         body = self.session.streamed_body
         if body is not None and body.delivery.link.context is self and not body.delivery.complete:
             body.fail(self.failure or IllegalStateError("the consumer ended while its message was being read"))

@@ -84,7 +84,7 @@ class LinkOwner(ABC):
         self.failure: JMSError | None = None
         self.is_cached = False
         """The library keeps it only to save a later attach, so a refused restore need not end the connection."""
-        self._reattach_policy = ReattachPolicy(session.connection)
+        self.reattach_policy = ReattachPolicy(session.connection)
 
     @property
     @abstractmethod
@@ -106,7 +106,7 @@ class LinkOwner(ABC):
         """Write the attach frame."""
 
     @abstractmethod
-    def _drop_link(self) -> None:
+    def drop_link(self) -> None:
         """Let go of a link that has ended, and of the messages that ended with it."""
 
     @abstractmethod
@@ -134,7 +134,7 @@ class LinkOwner(ABC):
         except JMSError as error:
             self.on_link_ended(error)
 
-    def _on_link_accepted(self) -> None:
+    def on_link_accepted(self) -> None:
         self._advance(LinkEvent.ATTACHED)
         complete(self.attached)
 
@@ -147,9 +147,9 @@ class LinkOwner(ABC):
     def on_link_ended(self, error: JMSError | None) -> None:
         """Handle a refusal or the broker's detach. `error` is None if the application has no more use for the link."""
         if error is not None and self.state in (ATTACHING, OPEN):
-            self._fail_and_report(error)
+            self.fail_and_report(error)
         else:
-            self._drop_link()
+            self.drop_link()
             fail(self.attached, error or self._closed_error())
         self._advance(LinkEvent.DETACHED)
 
@@ -159,13 +159,13 @@ class LinkOwner(ABC):
             fail(self.attached, interruption)
         elif self.state is OPEN:
             complete(self.attached)  # A call may be waiting for a replacement link.
-        self._drop_link()
-        self._reattach_policy.forget_redirects()
+        self.drop_link()
+        self.reattach_policy.forget_redirects()
         self._advance(LinkEvent.LOST)
 
     # The end
 
-    def _fail_and_report(self, error: JMSError) -> None:
+    def fail_and_report(self, error: JMSError) -> None:
         should_report = self.state not in (ATTACHING, CLOSING, CLOSED) and not self.has_blocked_send
         self.fail(error)
         if should_report:
@@ -181,7 +181,7 @@ class LinkOwner(ABC):
         """Enter CLOSED. Each step can be repeated, in case `KeyboardInterrupt` has stopped an earlier call."""
         if self.state is CLOSED:
             return
-        self._drop_link()
+        self.drop_link()
         self._end_waits()
         fail(self.attached, self.failure or self._closed_error())
         complete(self.ended)

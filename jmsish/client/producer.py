@@ -304,10 +304,10 @@ class ClientProducer(LinkOwner):
         self.has_own_link = self.destination is not None or self._is_relay
         self.has_own_link |= has_full_relay and self._relays_topics and not connection.provisioner.provides_targets
         if not self.has_own_link:
-            self._on_link_accepted()
+            self.on_link_accepted()
             return
         self._converts_bodies = connection.vendor.needs_data_body
-        address = self._reattach_policy.redirect_address or self.address
+        address = self.reattach_policy.redirect_address or self.address
         name = connection.unique_name(f"sender:{address or ''}")
         with links.convert_attach_errors("the producer"):
             link = self.session.engine_session.sender(
@@ -327,7 +327,7 @@ class ClientProducer(LinkOwner):
     def on_attached(self) -> None:
         link = self._current_link
         if link is not None and not self.session.connection.vendor.is_refusal(link):
-            self._on_link_accepted()
+            self.on_link_accepted()
 
     def on_credit(self) -> None:
         if self._resend_link is not None:
@@ -345,7 +345,7 @@ class ClientProducer(LinkOwner):
                 session.controller.on_link_detached(self.label, error)
             link.detach(closed=True)
         can_reattach = not self.closed and session.is_active
-        if can_reattach and self._reattach_policy.should_reattach(error, self.attached.done()):
+        if can_reattach and self.reattach_policy.should_reattach(error, self.attached.done()):
             self._reattach()
         else:
             failure = self._detach_error(error)
@@ -363,7 +363,7 @@ class ClientProducer(LinkOwner):
         error = ConnectionLostError(f"{self.label}: the broker detached the link", scope="link")
         self._report_sends_in_flight(error)
         self.fail_sends(error)
-        self._drop_link()
+        self.drop_link()
         self.wake_sender()
         if self.attached.done():
             self.attached = StepFuture()
@@ -387,7 +387,7 @@ class ClientProducer(LinkOwner):
         link = self._current_link
         return [] if link is None else [*link.unsent, *queued_messages(link)]
 
-    def _drop_link(self) -> None:
+    def drop_link(self) -> None:
         self.fail_sends(self.failure or ConnectionLostError(f"{self.label}: the link has ended", scope="link"))
         self.link = self._resend_link = None
         self.session.sends.wake_finished_waiters()

@@ -190,7 +190,7 @@ class ClientSession:
             # into a new transaction and not the lost one.
             yield from self.wait_online()
         except BaseException:
-            yield from consumer.cancel_attach()
+            yield from consumer.attachment.cancel()
             raise
 
     def _join_siblings(self, consumer: ClientConsumer) -> Procedure[None]:
@@ -205,7 +205,7 @@ class ClientSession:
         elif siblings := self.siblings(consumer):
             yield from self.requeue(siblings, deadline)
             for sibling in siblings:
-                yield from sibling.release_by_reattaching()
+                yield from sibling.attachment.release_by_reattaching()
 
     def note_prefetching(self, consumer: ClientConsumer) -> None:
         """Note that a consumer may hold credit or unread messages, which it must release for a new sibling."""
@@ -292,7 +292,7 @@ class ClientSession:
         siblings = [each for each in self.consumers if each.source_key in sources and not each.browsing]
         idle = [each for each in siblings if not each.listening and each.may_hold_unread]
         for consumer in idle:
-            yield from consumer.release_by_reattaching()
+            yield from consumer.attachment.release_by_reattaching()
         if any(not consumer.redelivery.keeps_buffer for consumer in idle):
             # The listeners' own buffers go back too, or later messages would overtake the released ones.
             yield from self.requeue(siblings, self.connection.request_deadline())
@@ -461,12 +461,12 @@ class ClientSession:
         for consumer in self.consumers:
             is_exempt = consumer.browsing or consumer.source_key is consumer or consumer.destination.is_temporary
             if not is_exempt and consumer.state not in (NEW, INTERRUPTED):
-                consumer.suspend()
+                consumer.attachment.suspend()
 
     def resume_consumers(self, refusal: JMSError | None) -> None:
         """Attach the suspended consumers again, or fail them if the coordinator was refused for good."""
         for consumer in list(self.consumers):
-            consumer.resume(refusal)
+            consumer.attachment.resume(refusal)
         self.wake_reconnect_waiters()
 
     def wake_reconnect_waiters(self) -> None:

@@ -103,7 +103,7 @@ class SubscriptionMonitor:
             for consumer in filter(_is_reading, consumers):
                 assert consumer.link is not None
                 consumer.link.detach(closed=True)
-                consumer._fail_and_report(wrap_error(type(error), f"{consumer.label}: {error}", error, "link"))
+                consumer.fail_and_report(wrap_error(type(error), f"{consumer.label}: {error}", error, "link"))
 
 
 def _is_reading(consumer: ClientConsumer) -> bool:
