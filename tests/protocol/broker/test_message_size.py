@@ -1,4 +1,4 @@
-"""The broker's maximum message size. The responses follow Qpid Dispatch (DISPATCH-975)."""
+"""The broker's maximum message size. The responses follow Qpid Dispatch."""
 
 from __future__ import annotations
 

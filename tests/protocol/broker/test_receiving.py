@@ -238,7 +238,7 @@ def test_presettled_delivery_is_removed(client: Client, server: BrokerUnderTest,
 
 @pytest.mark.parametrize(("default", "count"), [("released", 0), ("modified", 0), ("failed", 1), ("rejected", 1)])
 def test_default_outcome_applies_to_presettled_delivery(server: BrokerUnderTest, default: str, count: int) -> None:
-    """See QPID-8345."""
+    """A pre-settled message must not stay acquired, although its consumer never sends an outcome."""
     server.require_bundled("no other tested broker implements this")
     server.put("m")
     client = server.client()

@@ -194,7 +194,7 @@ def test_stream_of_unknown_size_is_refused_at_the_limit() -> None:
 
 
 def broker_refuses(peer: LimitedPeer, *, close: bool) -> None:
-    """Reject, detach and optionally close in one write, as Qpid Dispatch does (DISPATCH-975)."""
+    """Reject, detach and optionally close in one write, as Qpid Dispatch does."""
     [delivery] = peer.posted
     error = AmqpError(EXCEEDED, "Message size exceeded")
     if not delivery.remote_settled:

@@ -9,7 +9,7 @@ from tests.support.client.rig import new_consumer
 from tests.support.protocol.peer import Peer
 from tests.support.protocol.producer_peer import ProducerPeer
 
-# --- Solace, from https://github.com/Azure/amqpnetlite/issues/351 and 595
+# --- Solace, from https://github.com/Azure/amqpnetlite/issues/351 and https://github.com/Azure/amqpnetlite/issues/595
 
 SOLACE_PREFIXES = {"topic-prefix": "topic://", "queue-prefix": "queue://"}
 

@@ -1,4 +1,4 @@
-"""Message size limits for every pair of routers, following Qpid Dispatch's DISPATCH-975."""
+"""Message size limits for every pair of routers, following Qpid Dispatch."""
 
 from __future__ import annotations
 

@@ -244,7 +244,7 @@ def test_unbinding_one_key_keeps_the_other(topology: Topology) -> None:
 
 @pytest.mark.parametrize("type", TYPES)
 def test_unbind_frees_all_state(topology: Topology, type: str) -> None:
-    """Trie nodes, caches and the reverse index are freed (compare QPID-3403 and QPID-7679)."""
+    """Trie nodes, caches and the reverse index are freed."""
     exchange = topology.declare("x", type)
     for number in range(100):
         topology.bind(exchange, f"q{number % 10}", f"k.{number}.*", arguments_for(type))

@@ -1,4 +1,4 @@
-"""Locking bugs reported against other projects, replayed against exchange freezes."""
+"""Locking bugs reported against other projects, replayed against exchange freezes. Each docstring states the bug."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.broker.pubsub import subscriber
 
 
 def test_unbind_with_parked_message_does_not_deadlock() -> None:
-    """QPID-4672: the write lock was requested while the read lock was held."""
+    """The write lock was requested while the read lock was held."""
     world = fanout()
     freeze = world.held()
     peer = world.connect()
@@ -27,7 +27,7 @@ def test_unbind_with_parked_message_does_not_deadlock() -> None:
 
 
 def test_binding_iterator_sees_snapshot() -> None:
-    """QPID-1963, QPID-1971: queries walked a structure that was being changed."""
+    """Queries walked a structure that was being changed."""
     world = fanout()
     for number in range(100):
         world.queues(f"q{number}")
@@ -41,7 +41,7 @@ def test_binding_iterator_sees_snapshot() -> None:
 
 
 def test_other_exchange_can_be_bound_during_freeze() -> None:
-    """RabbitMQ 1900: bind and unbind locked both ends and blocked each other."""
+    """Bind and unbind locked both ends and blocked each other."""
     world = fanout()
     world.exchange("y", "fanout")
     world.held()
@@ -50,7 +50,7 @@ def test_other_exchange_can_be_bound_during_freeze() -> None:
 
 @pytest.mark.slow
 def test_queue_with_many_bindings_is_unbound_atomically() -> None:
-    """RabbitMQ 12926: deleting such a queue stopped publishing for tens of seconds."""
+    """Deleting such a queue stopped publishing for tens of seconds."""
     world = FreezeWorld()
     exchange = world.exchange(type="topic")
     world.queues("q", "r")
@@ -65,7 +65,7 @@ def test_queue_with_many_bindings_is_unbound_atomically() -> None:
 
 
 def test_concurrent_subscribers_do_not_deadlock() -> None:
-    """andes 711: the binding lock was held during calls to other components."""
+    """The binding lock was held during calls to other components."""
     world = FreezeWorld()
     for name in ("x", "y"):
         world.exchange(name, "topic")
@@ -78,7 +78,7 @@ def test_concurrent_subscribers_do_not_deadlock() -> None:
 
 
 def test_holder_reenters_while_writer_waits() -> None:
-    """fasteners 86 and 4, minemeld 295: taking a read lock under a write lock hung if another writer waited."""
+    """Taking a read lock under a write lock hung if another writer waited."""
     world = fanout()
     outer = world.held()
     waiting = world.freeze(owner="other")
@@ -92,7 +92,7 @@ def test_holder_reenters_while_writer_waits() -> None:
 
 
 def test_holder_write_outside_freeze_raises() -> None:
-    """Waggle-mcp 67: upgrading a read lock hung silently."""
+    """Upgrading a read lock hung silently."""
     world = fanout()
     world.held()
     with pytest.raises(FreezeReentryError):
@@ -100,7 +100,7 @@ def test_holder_write_outside_freeze_raises() -> None:
 
 
 def test_new_readers_queue_behind_waiting_writer() -> None:
-    """crewAI 4541, configcat 11: steady readers starved the writer."""
+    """Steady readers starved the writer."""
     world = fanout()
     first = world.held()
     sender = world.publisher("x")
@@ -113,7 +113,7 @@ def test_new_readers_queue_behind_waiting_writer() -> None:
 
 @pytest.mark.parametrize("cancelled", [(0,), (1,), (0, 1), (0, 1, 2)])
 def test_cancelled_waiters_leave_no_state(cancelled: tuple[int, ...]) -> None:
-    """sglang 39984, aiorwlock 170, cpython 1031, anyio 1145: a cancelled waiter kept the lock or lost a wakeup."""
+    """A cancelled waiter kept the lock or lost a wakeup."""
     world = fanout()
     first = world.held()
     waiting = [world.freeze(owner=number) for number in range(3)]

@@ -192,7 +192,7 @@ NESTED = [{"b": 1}, {}, [1], (1,), {1}, Array([1], 0x71), Described(Symbol("x"),
 
 @pytest.mark.parametrize("value", NESTED, ids=lambda value: type(value).__name__)
 def test_nested_argument_is_rejected(topology: Topology, exchange: Exchange, value: Any) -> None:
-    """Rejecting is safer than never matching (compare lavinmq 575)."""
+    """Rejecting is safer than never matching."""
     with pytest.raises(ValueError, match="'a' has the unsupported type"):
         topology.bind(exchange, "q0", "k", {"x-match": "any", "a": value})
     assert list(exchange.table) == []
@@ -211,7 +211,6 @@ def test_nested_property_matches_presence_only() -> None:
 
 
 def test_x_prefixed_keys_are_ignored() -> None:
-    """This holds for both modes (compare rabbitmq-server 4143)."""
     assert matches({"x-match": "all", "x-other": 1, "X-Third": {"any": "thing"}, "a": 1}, app_properties(a=1))
     assert not matches({"x-match": "any", "x-other": 1}, app_properties({"x-other": 1}))
     assert matches({"x-match": "all", "xa": 1}, app_properties(xa=1))

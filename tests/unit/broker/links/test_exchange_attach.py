@@ -346,14 +346,14 @@ def test_wildcards_match_alike_on_exchanges_and_queues(
 
 
 def test_empty_key_stays_in_its_exchange(world: World, peer: Peer) -> None:
-    """In rabbitmq-server 16425, such messages reached queues bound to other exchanges."""
+    """In a release of RabbitMQ, such messages reached queues bound to other exchanges."""
     readers = [attach(peer, address=address) for address in ("direct", "fanout", "amq.topic", "topic/", "topic/*")]
     post(peer, "topic", None)
     assert [reader.receive() for reader in readers] == [[], [], [], ["-"], ["-"]]
 
 
 def test_overlapping_patterns_deliver_one_copy(world: World, peer: Peer) -> None:
-    """QPID-2482."""
+    """A message that matches both the address and the filter arrives once."""
     receiver = attach(peer, address="topic/a.#", filter=filters("#.b"))
     post(peer, TOPIC, "a.b")
     assert receiver.receive() == ["a.b"]
@@ -361,7 +361,7 @@ def test_overlapping_patterns_deliver_one_copy(world: World, peer: Peer) -> None
 
 @pytest.mark.parametrize("closed", [True, False])
 def test_detach_frees_wildcard_subscription(world: World, peer: Peer, closed: bool) -> None:
-    """artemis 150, QPID-3403, QPID-7679: nodes and cached matches leaked."""
+    """Neither trie nodes nor cached matches may leak."""
     exchange = world.broker.exchange(TOPIC).exchange
     for number in range(3):
         receiver = attach(

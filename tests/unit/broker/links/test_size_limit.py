@@ -1,4 +1,4 @@
-"""Messages over the maximum size: rejection, side effects and counters (compare DISPATCH-975)."""
+"""Messages over the maximum size: rejection, side effects and counters."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def test_all_sections_count(section: str) -> None:
 
 @pytest.mark.parametrize("limit", [2**31, 2**32, 2**63 - 1, 2**64 - 1])
 def test_limit_over_31_bits_accepts_small_messages(limit: int) -> None:
-    """DISPATCH-1645: a signed 32-bit limit rejected everything."""
+    """A limit read as a signed 32-bit integer would reject everything."""
     world = limited(limit)
     sender = world.connect().sender()
     assert sender.link.remote_max_message_size == limit

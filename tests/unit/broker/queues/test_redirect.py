@@ -1,4 +1,4 @@
-"""Queue redirect: two paired queues receive each other's messages until the redirect ends (QPID-4650)."""
+"""Queue redirect: two paired queues receive each other's messages until the redirect ends."""
 
 from __future__ import annotations
 

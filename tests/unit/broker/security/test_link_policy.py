@@ -30,7 +30,6 @@ from tests.support.broker.world import Peer, World, in_transaction, message, pro
 
 @pytest.mark.parametrize(("size", "announced"), [(0, 1 << 17), (512, 512), (4096, 4096), (1 << 20, 1 << 20)])
 def test_max_frame_size_overrides_default_if_set(size: int, announced: int) -> None:
-    """DISPATCH-2305."""
     peer = policy_world(max_frame_size=size).connect()
     assert peer.engine.remote is not None and peer.engine.remote.max_frame_size == announced
     assert peer.sender().send("m1") == [[ACCEPTED]]
