@@ -1,7 +1,10 @@
-"""Record the public API of the installed jmsish, or check it against a record.
+"""Add the public API of the installed jmsish to the record of all releases, or check it against that record.
 
-    python -m tests.compatibility.api.snapshot write FILE
-    python -m tests.compatibility.api.snapshot check FILE
+    python -m tests.compatibility.api.snapshot add
+    python -m tests.compatibility.api.snapshot check
+
+The record has one line for each form in which a name has been released, and
+``add`` never removes a line.
 
 ``check`` lists removals and incompatible changes and exits with 1 if there are
 any. Compatible additions pass, and so do moves behind the same import path.
@@ -22,11 +25,12 @@ import enum
 import importlib
 import inspect
 import json
+import pkgutil
 import re
 import runpy
 import sys
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
@@ -35,12 +39,21 @@ from unittest import mock
 Entry = dict[str, Any]
 Entries = Iterator[tuple[str, Entry]]
 
+RECORD = Path(__file__).with_name("released.jsonl")
+# docs/reference/compatibility.md lists these modules, and a test compares the two.
 MODULES = (
     "jmsish jmsish.aio jmsish.sync jmsish.errors jmsish.events jmsish.types jmsish.modes jmsish.destination "
     "jmsish.message jmsish.selector jmsish.options jmsish.profiles jmsish.embedded jmsish.freezing "
     "jmsish.testing jmsish.otel jmsish.conformance jmsish.broker jmsish.drivers.frame_trace jmsish.app jmsish.proton "
     "jmsish.monitoring jmsish.contrib jmsish.contrib.sqlalchemy jmsish.contrib.django"
 ).split()
+# Public because the API reference documents them, although none of those modules exports them.
+DOCUMENTED = (
+    *(f"jmsish.broker.router.views.{name}" for name in ("AddressView", "Join", "LinkView", "NeighbourView")),
+    "jmsish.sasl.oauth.Bearer",
+    "jmsish.sasl.scram.ScramKey",
+    "jmsish.testing.network.NetworkRouter",
+)
 # Exported, but internal in all but name: they must stay importable, and their members may change.
 NAME_ONLY = {
     *(f"jmsish.broker.{name}" for name in ("Broker", "ServerConnection", "Grant", "QueueView", "ExchangeView")),
@@ -54,7 +67,7 @@ INTERNAL_MEMBERS = re.compile(
 # Only the library creates these, so their constructors are not public.
 LIBRARY_CREATED = re.compile(
     r".*(View|->\d*)|.*\.(Connection|ConnectionMetaData|Session|MessageConsumer|MessageProducer|QueueBrowser"
-    r"|JMSContext|JMSConsumer|JMSProducer|Connector|Router|Policy|Listener|Freeze|FrozenExchange)"
+    r"|JMSContext|JMSConsumer|JMSProducer|Connector|Router|Policy|Listener|Freeze|FrozenExchange|NetworkRouter)"
 )
 SPECIAL_METHODS = {
     f"__{name}__"
@@ -163,8 +176,8 @@ def describe_modules(compact: bool) -> Entries:
                 raise
             print(f"cannot import {name}: {error}", file=sys.stderr)
             continue
-        names = getattr(module, "__all__", [item for item in vars(module) if not item.startswith("_")])
-        pending.extend((f"{name}.{item}", getattr(module, item)) for item in names if hasattr(module, item))
+        pending.extend((f"{name}.{item}", getattr(module, item)) for item in module.__all__ if hasattr(module, item))
+    pending.extend((path, pkgutil.resolve_name(path)) for path in DOCUMENTED)
     exported = {value: path.rpartition(".")[2] for path, value in reversed(pending) if is_own_class(value)}
     seen: set[type] = set()
     while pending:
@@ -309,23 +322,27 @@ def compare(old: Entry, new: Entry | None) -> Iterator[str]:
             yield f"{field} changed from {before} to {after}"
 
 
+def list_breaks(released: Iterable[tuple[str, Entry]], current: Mapping[str, Entry]) -> list[str]:
+    return sorted({f"{key}: {text}" for key, entry in released for text in compare(entry, current.get(key))})
+
+
+def read_record(path: Path = RECORD) -> list[tuple[str, Entry]]:
+    return [tuple(json.loads(line)) for line in path.read_text(encoding="utf-8").splitlines()]
+
+
+def add_to_record(entries: Mapping[str, Entry], path: Path = RECORD) -> None:
+    lines = {json.dumps(item) + "\n" for item in (*read_record(path), *entries.items())}
+    path.write_text("".join(sorted(lines)), encoding="utf-8")
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("action", choices=("write", "check"))
-    parser.add_argument("file", type=Path)
-    args = parser.parse_args()
-    if args.action == "write":
-        lines = [f"{json.dumps(key)}: {json.dumps(entry)}" for key, entry in sorted(snapshot(compact=True).items())]
-        args.file.write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")
-        print(f"{len(lines)} entries written")
+    parser.add_argument("action", choices=("add", "check"))
+    if parser.parse_args().action == "add":
+        add_to_record(snapshot(compact=True))
         return 0
     try:
-        recorded = json.loads(args.file.read_text(encoding="utf-8"))
-    except (OSError, ValueError) as error:
-        parser.error(f"cannot read {args.file}: {error}")
-    try:
-        current = snapshot(compact=False)
-        problems = [f"{key}: {text}" for key, entry in recorded.items() for text in compare(entry, current.get(key))]
+        problems = list_breaks(read_record(), snapshot(compact=False))
     except (ImportError, AttributeError) as error:
         problems = [f"cannot inspect jmsish: {error}"]
     print(*problems, f"{len(problems)} incompatible changes", sep="\n")

@@ -1,11 +1,11 @@
-"""The public API stays compatible with every release."""
+"""The public API stays compatible with every release, and the check covers what the manual calls public."""
 
-import json
-from pathlib import Path
+import re
 
 import pytest
 
-from tests.compatibility.api.snapshot import compare, snapshot
+from tests.compatibility.api.snapshot import MODULES, NAME_ONLY, add_to_record, list_breaks, read_record, snapshot
+from tests.support.docs.pages import PAGES, read
 from tests.support.engine.markers import needs_proton
 
 
@@ -15,9 +15,40 @@ def current():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("record", sorted(Path(__file__).parent.glob("api-*.json")), ids=lambda path: path.stem)
 @pytest.mark.parametrize("in_proton", [False, pytest.param(True, marks=needs_proton)], ids=["core", "proton"])
-def test_api_is_compatible_with_release(record, in_proton, current):
-    entries = json.loads(record.read_text(encoding="utf-8")).items()
-    released = {key: entry for key, entry in entries if key.startswith("jmsish.proton") == in_proton}
-    assert [f"{key}: {text}" for key, entry in released.items() for text in compare(entry, current.get(key))] == []
+def test_api_is_compatible_with_every_release(in_proton, current):
+    released = [(key, entry) for key, entry in read_record() if key.startswith("jmsish.proton") == in_proton]
+    assert released
+    assert list_breaks(released, current) == []
+
+
+def test_adding_a_release_keeps_the_earlier_checks(tmp_path):
+    record = tmp_path / "record.jsonl"
+    record.touch()
+    latest = {"same": {}, "changed": {"value": "2"}}
+    add_to_record({"same": {}, "changed": {"value": "1"}, "gone": {}}, record)
+    add_to_record(latest, record)
+    assert len(read_record(record)) == 4
+    assert list_breaks(read_record(record), latest) == ["changed: value changed from 1 to 2", "gone: removed"]
+
+
+def names_in_paragraph(marker):
+    paragraphs = read("docs/reference/compatibility.md").split("\n\n")
+    [paragraph] = [each for each in paragraphs if marker in each]
+    return set(re.findall(r"`(jmsish[\w.]*)`", paragraph))
+
+
+def test_page_lists_the_checked_modules():
+    assert names_in_paragraph("| Public modules |") == set(MODULES)
+
+
+def test_page_lists_the_names_whose_members_are_not_checked():
+    assert names_in_paragraph("stay importable") == NAME_ONLY
+
+
+@pytest.mark.slow
+def test_check_covers_the_api_reference(current):
+    reference = "".join(read(page) for page in PAGES if page.startswith("docs/reference/api/"))
+    documented = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", reference, re.MULTILINE))
+    assert "jmsish.Session" in documented
+    assert documented - {*current, *MODULES} == set()
