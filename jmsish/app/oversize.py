@@ -1,8 +1,8 @@
-"""Decides when a listener subscribes again after a message above ``max_message_size``. No I/O, no clock.
+"""What follows when a message that is too large has ended a connection or a consumer. No I/O, no clock.
 
-Such a message ends the consumer, returns to its queue, and is the first that the next consumer gets. A quorum queue of
-RabbitMQ deletes it after 20 returns. The waits therefore grow so fast that one process causes five returns in the first
-half hour, and two in each further hour.
+A message above ``max_message_size`` returns to its queue, and is the first that the next consumer gets. A quorum queue
+of RabbitMQ deletes it after 20 returns. The waits before a listener subscribes again therefore grow so fast that one
+process causes five returns in the first half hour, and two in each further hour.
 """
 
 from __future__ import annotations
@@ -10,9 +10,21 @@ from __future__ import annotations
 import math
 import threading
 
+from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
+from jmsish.errors import SendRejectedError
+
 _FIRST_WAIT_SECONDS = 5.0
 _GROWTH = 5
 _MAX_WAIT_SECONDS = 1800.0
+
+
+def create_oversize_error(size: int) -> SendRejectedError:
+    """Return the error for a send of ``size`` bytes that has made the broker close the connection."""
+    text = (
+        f"the broker closed the connection during a send of {size} bytes, which is probably "
+        "above its limit: send less, or raise that limit (wireFormat.maxFrameSize on ActiveMQ Classic)"
+    )
+    return SendRejectedError(text, scope="connection", condition=MESSAGE_SIZE_EXCEEDED)
 
 
 class OversizeBackoff:

@@ -25,7 +25,7 @@ from jmsish._util.time import monotonic
 from jmsish.app.settings import ConnectionSettings
 from jmsish.client.operations import Procedure
 from jmsish.client.producer import ClientProducer
-from jmsish.contrib.relay.refusals import SEND_ERRORS, SendError, is_unsendable
+from jmsish.contrib.relay.refusals import SEND_ERRORS, SendError, is_unsendable, may_have_ended_connection
 from jmsish.contrib.relay.sender import SLICE_SECONDS, RowSender, RowSource
 from jmsish.contrib.relay.time_slice import DestinationState, Group, TimeSlice
 from jmsish.contrib.rows import send_row
@@ -146,7 +146,7 @@ class GroupSender(RowSender):
         """Create the missing producers before anything is sent, and return whether the session has survived that."""
         if self._session is None or self._session.is_closed:
             _close(self._session)
-            self._session = self.connection.get().create_session()
+            self._session = self._create_session()
         for name, state in states.items():
             state.progressed_at = monotonic()
             if state.producer is None or state.producer.is_closed:
@@ -234,7 +234,7 @@ class GroupSender(RowSender):
             if own_session is not None:
                 _unblock(state)
         elif error is not None and own_session is not None:
-            self._on_retry_failed(row, state, error)
+            self._on_retry_failed(row, state, error, own_session)
         elif error is not None:
             self._block(state, error)
         _close(own_session)
@@ -299,7 +299,7 @@ class GroupSender(RowSender):
         """Send a row on a session of its own. If no producer can be created for it, return the error instead."""
         session = None
         try:
-            session = self.connection.get().create_session()
+            session = self._create_session()
             producer = session.create_producer(to_destination(row.destination))
         except SEND_ERRORS as error:
             _close(session)
@@ -307,30 +307,31 @@ class GroupSender(RowSender):
         try:
             if _wait_for_credit(producer):
                 state.progressed_at = monotonic()
+                # Some brokers close the whole connection when a message is too large, which fails every unconfirmed
+                # send. If this row may have done that before, send nothing else until its outcome is known.
+                is_alone = not any(each.unconfirmed for each in self._states.values())
+                if is_alone and may_have_ended_connection(state.error):
+                    self._only_row = row
                 self._post(producer, _Send(row, state, own_session=session))
-                self._wait_if_fatal(row, state)
+                if self._only_row is row:
+                    self._receive_outcome(self.connection.settings.timeout / 2)
                 return None
             _unblock(state)  # it now only lacks credit, for which its usual producer can wait
         except SEND_ERRORS as error:
-            self._on_retry_failed(row, state, error)
+            self._on_retry_failed(row, state, error, session)
+        finally:
+            self._only_row = None
         _close(session)
         return None
 
-    def _wait_if_fatal(self, row: Row, state: DestinationState) -> None:
-        """Wait for the outcome of a retry, and send nothing else, if the row may have ended the connection before.
-
-        Some brokers close the whole connection when a message is too large, which fails every unconfirmed send.
-        """
-        error, unconfirmed = state.error, sum(each.unconfirmed for each in self._states.values())
-        if isinstance(error, JMSError) and error.scope == "connection" and is_unsendable(error) and unconfirmed == 1:
-            self._only_row = row
-            self._receive_outcome(self.connection.settings.timeout / 2)
-            self._only_row = None
-
-    def _on_retry_failed(self, row: Row, state: DestinationState, error: SendError) -> None:
+    def _on_retry_failed(
+        self, row: Row, state: DestinationState, error: SendError, session: Session | None = None
+    ) -> None:
         # An error that ends the connection may be the fault of any row that was unconfirmed on it.
         may_be_another_rows_fault = getattr(error, "scope", None) == "connection" and row is not self._only_row
-        is_set_aside = not may_be_another_rows_fault and self._record_unsendable(row, error)
+        is_set_aside = not may_be_another_rows_fault and (
+            self._record_oversized(row, session) or self._record_unsendable(row, error)
+        )
         state.retry_delay = 0 if is_set_aside else min(max(2 * state.retry_delay, _MIN_RETRY_DELAY), _MAX_RETRY_DELAY)
         state.has_refused_retry = not is_set_aside and getattr(error, "scope", None) != "connection"
         self._block(state, error)

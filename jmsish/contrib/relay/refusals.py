@@ -36,6 +36,13 @@ def is_unsendable(error: SendError) -> bool:
     )
 
 
+def may_have_ended_connection(error: SendError | None) -> bool:
+    """Return whether the broker has closed the connection as it would for a message that is too large."""
+    if not isinstance(error, JMSError) or error.scope != "connection":
+        return False
+    return error.condition in (conditions.MESSAGE_SIZE_EXCEEDED, conditions.DECODE_ERROR)
+
+
 class Refusals:
     """For how long each destination has been missing, or has refused its first row.
 

@@ -20,6 +20,7 @@ from jmsish._api.arguments import to_destination
 from jmsish._api.deadline import Deadline
 from jmsish._util.time import monotonic
 from jmsish.app.clock import Clock
+from jmsish.app.oversize import create_oversize_error
 from jmsish.app.settings import ConnectionSettings
 from jmsish.app.unrouted_sends import UnroutedSends
 from jmsish.client.errors import is_unheard
@@ -32,6 +33,7 @@ from jmsish.profiles import missing_at
 from jmsish.profiles.profile import DELAY
 from jmsish.sync.pool import CachingSession, ManagedConnection
 from jmsish.sync.producer import MessageProducer
+from jmsish.sync.session import Session
 
 _log = logging.getLogger("jmsish.app")
 
@@ -92,6 +94,8 @@ class RowSender:
         self.connection.on_lost = self._on_lost
         self._transacted: CachingSession | None = None
         self._unbatched: set[object] = set()  # the identities of the rows of a batch that failed
+        # For each destination, the identity of the row whose last try seems to have ended the connection by its size.
+        self._maybe_oversized: dict[str, object] = {}
 
     def _now(self) -> float:
         return self._source.clock.now()
@@ -169,7 +173,14 @@ class RowSender:
             return pooled
         if pooled is not None:
             pooled.close()
-        return CachingSession(self.connection.get().create_session(transacted))
+        return CachingSession(self._create_session(transacted))
+
+    def _create_session(self, transacted: bool = False) -> Session:
+        connection = self.connection.get()
+        session = connection.create_session(transacted)
+        # The relay repeats its own sends. A failover would repeat for ever a row that ends the connection.
+        session._core.ends_with_connection = connection._core.options.resend_in_flight
+        return session
 
     def _exchange_frames(self) -> None:
         """Write and read now. The connection's own thread would take over only after a pause, in every round trip."""
@@ -187,6 +198,26 @@ class RowSender:
             self.unrouted.record(destination)
         self._source.unrecorded.sent.append(row)
         self.refusals.forget([row])
+        return True
+
+    def _record_oversized(self, row: Row, session: Session | None) -> bool:
+        """Record a row as unsendable, and return True, if it has ended the connection in two consecutive tries.
+
+        ActiveMQ Classic answers a message above its limit with a decode error. It reports other faults of the transport
+        in the same way, so one close proves nothing.
+
+        Args:
+            row: A row whose send has failed.
+            session: The session of that send, if no other send was unconfirmed on the connection.
+        """
+        earlier = self._maybe_oversized.pop(row.destination, None)
+        if session is None or not session._core.has_oversized_send:
+            return False
+        if earlier != row.identity:
+            self._maybe_oversized[row.destination] = row.identity
+            return False
+        error = create_oversize_error(session._core.largest_send)
+        self._source.unrecorded.unsendable.append((row, describe_error(error)))
         return True
 
     def _record_unsendable(self, row: Row, error: SendError) -> bool:
@@ -226,11 +257,21 @@ class OrderedSender(RowSender):
             try:
                 self._send_confirmed(row)
             except SEND_ERRORS as error:
-                if not self._record_unsendable(row, error):
+                session = self._discard_oversized_session()
+                if not (self._record_oversized(row, session) or self._record_unsendable(row, error)):
                     raise
             if monotonic() > deadline or self._source.stop_by is not None:
                 break
         return True
+
+    def _discard_oversized_session(self) -> Session | None:
+        """Close and return the session if it is blamed for a lost connection, so that the blame counts only once."""
+        pooled = self._session
+        if pooled is None or not pooled.session._core.has_oversized_send:
+            return None
+        self._session = None
+        pooled.close()
+        return pooled.session
 
     def _send_confirmed(self, row: Row) -> None:
         """Send a row and wait for as long as the connection lives: after a timeout, each retry would add a copy."""

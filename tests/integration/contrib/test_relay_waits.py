@@ -7,7 +7,8 @@ import time
 import pytest
 
 import jmsish
-from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED
+from jmsish.codec.conditions import DECODE_ERROR, INTERNAL_ERROR
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError
 from jmsish.contrib.relay import database, group_sender, loop
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.outbox.scripted_broker import ScriptedBroker
@@ -271,3 +272,29 @@ def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, monkey
             wait_for(lambda: "orders" in (relay.health.problem or "") or project.errors)
             assert project.errors == []
             second.declare_queue("orders").wait_for_depth(1)
+
+
+@pytest.mark.slow
+@both_orders
+@pytest.mark.parametrize(
+    ("size", "closes", "is_set_aside"),
+    [
+        (100_000, [DECODE_ERROR] * 3, True),
+        (100_000, [DECODE_ERROR, INTERNAL_ERROR] * 3, False),
+        (1000, [DECODE_ERROR] * 4, False),
+    ],
+    ids=["in a row", "not in a row", "small"],
+)
+def test_only_repeated_decode_errors_prove_a_row_too_large(project, monkeypatch, order, size, closes, is_set_aside):
+    monkeypatch.setattr(loop, "_MAX_RETRY_DELAY", 0.01)
+    monkeypatch.setattr(group_sender, "_MAX_RETRY_DELAY", 0.01)
+    remaining = closes[:]
+
+    def close_or_accept(send):
+        return send.link.session.engine.close(AmqpError(remaining.pop(0))) if remaining else ACCEPTED
+
+    project.send("orders", bytes(size))
+    with ScriptedBroker(close_or_accept) as broker, project.relay(broker.url, order=order, profile="solace"):
+        wait_for(lambda: project.waiting == 0)
+    assert bool(project.errors) == is_set_aside
+    assert bool(broker.accepted) != is_set_aside

@@ -1,5 +1,6 @@
 """How the relay reads the refusals of real brokers."""
 
+import re
 import signal
 import time
 from contextlib import closing
@@ -145,3 +146,25 @@ def test_delayed_row_is_never_early_and_holds_up_no_other(server, project, queue
     assert arrivals["in a second"][0] >= start + 0.99
     assert arrivals["in a second"][1] == "reminder"
     assert len(project.stored_rows()) == (server.name == "rabbitmq")
+
+
+@on_brokers("classic-defaults")
+@both_orders
+@pytest.mark.parametrize(
+    ("url", "mebibytes", "options"),
+    [
+        ("{}", 11, {}),
+        pytest.param("{}", 40, {}, marks=pytest.mark.slow),
+        pytest.param("failover:({})", 40, {}, marks=pytest.mark.slow),
+        pytest.param("failover:({})", 11, {"resend_in_flight": True}, marks=pytest.mark.slow),
+    ],
+    ids=str,
+)
+def test_row_above_classics_size_limit_is_set_aside(server, project, order, url, mebibytes, options):
+    queue, neighbours = server.create_queue(), ["a" * 100_000, "b" * 100_000]
+    project.send(queue, neighbours[0], bytes(mebibytes << 20), neighbours[1])
+    with project.relay(url.format(f"amqp://127.0.0.1:{server.limited_port}"), order=order, **options):
+        wait_until(lambda: project.waiting == 0, "the outbox to empty")
+    [reason] = project.errors
+    assert int(re.search(r"(\d+) bytes", reason)[1]) >> 20 == mebibytes
+    assert set(drain_queue(server.url, queue, 2)) == set(neighbours)
