@@ -22,6 +22,7 @@ from jmsish.client.errors import error_for_outcome
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.shared_consumer import Distributor, Redelivery
+from jmsish.client.vendors.rabbitmq.dead_letters import dead_letters_returns
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, TransactionRolledBackError
@@ -60,6 +61,7 @@ class Receiver:
         self.reads_stream = consumer._core.redelivery.reads_stream
         self.returned = returned
         self._core = consumer._core
+        self._address = consumer._core.queue_address or consumer._core.address
         self._driver = session._driver
         self.is_traced = session._core.connection.telemetry is not None
 
@@ -242,6 +244,10 @@ class Receiver:
         failure = self._core.failure
         has_limit = self._core.session.connection.options.max_message_size is not None
         return has_limit and failure is not None and failure.condition == MESSAGE_SIZE_EXCEEDED
+
+    def has_dead_letter_exchange(self) -> bool:
+        """Return whether RabbitMQ will dead-letter a message that keeps coming back. This works after a close."""
+        return self._driver.run(dead_letters_returns(self._core.session.connection, self._address))
 
     @property
     def largest_send(self) -> int:

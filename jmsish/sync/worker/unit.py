@@ -639,7 +639,8 @@ class Unit:
             self._process_last()
         finally:
             self._has_lost_consumer = receiver.consumer.is_closed
-            self._check_for_oversize(client, subscribed_at)
+            has_oversized_message = receiver.has_oversized_message
+            self._check_for_oversized_send()
             self._state.permits.end_call(self, self._now())
             self._isolation.leave(self, self._now())
             self._committer.abandon_sends()
@@ -649,24 +650,25 @@ class Unit:
                 if job.has_lost_lock:
                     self.reporter.on_lost_lock(job)
             self.close_timed_out = not receiver.close([job.delivery for job in unfinished])
+            if has_oversized_message and not self._is_stopping():
+                self._on_oversized_message(client, subscribed_at)
 
-    def _check_for_oversize(self, client: Client, subscribed_at: float) -> None:
-        """Prevent an endless loop if a received or sent message that is too large has ended the consumer.
-
-        A received message cannot be read, so the listener delays its next subscription. A send counts as a failed
-        attempt of its job.
-        """
-        now = self._now()
+    def _on_oversized_message(self, client: Client, subscribed_at: float) -> None:
+        """Delay the next subscription, if it would only bring a message that cannot be read nearer to its deletion."""
         # Any other subscription has ended together with the message, and would miss what is published during a wait.
-        if self._receiver.has_oversized_message and self.subscriber.source.outlasts_consumer:
-            if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, now)) is not None:
-                self.reporter.on_oversized_message(client.options.max_message_size, seconds)
-        elif (oversized := self._committer.find_oversized_send()) is not None and oversized[0] in self._jobs:
+        if not self.subscriber.source.outlasts_consumer or self._receiver.has_dead_letter_exchange():
+            return
+        if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, self._now())) is not None:
+            self.reporter.on_oversized_message(client.options.max_message_size, seconds)
+
+    def _check_for_oversized_send(self) -> None:
+        """Count a send that was too large, and has ended the connection, as a failed attempt of its job."""
+        if (oversized := self._committer.find_oversized_send()) is not None and oversized[0] in self._jobs:
             job, error = oversized
             job.record_send_error(error)
             self._decide(job)
             # The message has gone back with the connection, so its next delivery must serve the backoff.
-            job.progress.retry_at = None if job.backoff is None else now + job.backoff
+            job.progress.retry_at = None if job.backoff is None else self._now() + job.backoff
 
     def _prepare(self, client: Client) -> None:
         """Do what must precede the first message of a subscription, and report that the unit has started."""

@@ -117,3 +117,38 @@ def test_plain_subscriber_does_not_wait_after_a_message_above_max_message_size(s
             return bodies
 
         wait_for(publish_and_look)
+
+
+def declare_with_dead_letter_exchange(server, delivery_limit):
+    source, dead = f"orders.{uuid.uuid4().hex}", server.create_queue()
+    arguments = {
+        "x-dead-letter-exchange": "",
+        "x-dead-letter-routing-key": dead.name,
+        "x-delivery-limit": delivery_limit,
+    }
+    with jmsish.JMSTemplate(server.url) as jms:
+        jms.declare_queue(source, arguments=arguments)
+    return source, dead
+
+
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize("concurrency", [1, *slow(3)])
+def test_listener_does_not_wait_if_rabbitmq_will_dead_letter_the_oversized_message(server, app, concurrency, caplog):
+    source, dead = declare_with_dead_letter_exchange(server, 5)
+    worker = app.Worker(server.url, max_message_size=20_000)
+    worker.listener(source, concurrency=concurrency)(lambda message: None)
+    fill(server.url, source, [bytes(60_000), *"0123456789"])
+    with worker:
+        assert take_bodies(server.url, dead) == [bytes(60_000)]
+        wait_for(lambda: worker.health.processed == 10)
+    assert "its listener stops" not in caplog.text
+
+
+@on_brokers("rabbitmq:quorum")
+def test_listener_waits_if_no_delivery_limit_leads_to_the_dead_letter_exchange(server, app, caplog):
+    source, _ = declare_with_dead_letter_exchange(server, -1)
+    worker = app.Worker(server.url, max_message_size=20_000)
+    worker.listener(source)(lambda message: None)
+    fill(server.url, source, [bytes(60_000)])
+    with worker:
+        wait_for(lambda: "its listener stops for 5 s" in caplog.text)
