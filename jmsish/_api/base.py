@@ -12,6 +12,7 @@ from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, Str
 _M = TypeVar("_M", bound=Message)
 
 _SYNONYMS = {"ttl": "time_to_live", "persistent": "delivery_mode", "on_message": "listener"}
+_JAVA_LISTENER_SETTERS = ("set_message_listener", "setMessageListener")
 
 
 class StrictAttributes:
@@ -31,6 +32,19 @@ class StrictAttributes:
 def _unknown_attribute(cls: type, name: str) -> str:
     matches = get_close_matches(_SYNONYMS.get(name, name), [known for known in dir(cls) if known[0] != "_"], n=1)
     return f"{cls.__name__} has no attribute {name!r}" + (f": did you mean {matches[0]!r}?" if matches else "")
+
+
+class ListenerHint:
+    """Says what replaces Java's ``setMessageListener`` on a consumer."""
+
+    # A visible __getattr__ would make type checkers accept any name.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            if name in _JAVA_LISTENER_SETTERS:
+                advice = "assign the function instead, as in consumer.listener = on_message"
+                raise AttributeError(f"{type(self).__name__} has no attribute {name!r}: {advice}")
+            return object.__getattribute__(self, name)
 
 
 class FactoryMethods:

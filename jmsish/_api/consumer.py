@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 from jmsish._api.arguments import check_integer, check_selector, to_destination, to_topic
+from jmsish._api.base import ListenerHint
 from jmsish._api.session import BaseSession
 from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
@@ -22,7 +23,7 @@ from jmsish.types import Int
 _NO_SPAN = nullcontext()
 
 
-class BaseConsumer:
+class BaseConsumer(ListenerHint):
     """The non-blocking part of a consumer."""
 
     _core: ClientConsumer

@@ -11,7 +11,7 @@ from typing import Any
 from typing_extensions import Self
 
 from jmsish._api.arguments import Duration, compose_message
-from jmsish._api.base import FactoryMethods
+from jmsish._api.base import FactoryMethods, ListenerHint
 from jmsish._api.connection import BaseConnection
 from jmsish._api.consumer import BaseConsumer
 from jmsish._api.listeners import CompletionListener, EventListener, ExceptionListener, check_listener
@@ -339,7 +339,7 @@ class BaseJMSProducer(ProducerSettings):
         return message
 
 
-class BaseJMSConsumer:
+class BaseJMSConsumer(ListenerHint):
     """The non-blocking part of a JMSConsumer."""
 
     def __init__(self, consumer: BaseConsumer) -> None:

@@ -13,6 +13,7 @@ from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Union, get_args, get_origin, get_type_hints
 
 from jmsish.app.context import ListenerContext, OutgoingMessage, snapshot_message
+from jmsish.app.policy import summarize_error
 from jmsish.errors import MessageFormatError
 from jmsish.message import Message, TextMessage, json_message
 from jmsish.message.content_types import is_compressed
@@ -53,6 +54,16 @@ class Handler:
             self.decode = _decoder_for(_find_element_type(target) if takes_list else target)
         except TypeError as error:
             raise TypeError(f"invalid handler {self.name}: {error}") from error.__cause__
+
+    def suggest_annotation(self, error: Exception) -> str:
+        """Return a suffix for the log if the function has indexed a message as if that were its JSON body."""
+        # Giving messages a __getitem__ that explains this would make them look like sequences.
+        is_indexed = type(error) is TypeError and summarize_error(error).endswith(
+            "Message' object is not subscriptable"
+        )
+        if not is_indexed or self.decode is not copy_as_received:
+            return ""
+        return "; to get the JSON body instead of the Message, annotate the parameter as dict, or a list as list[dict]"
 
 
 def _read_signature(function: Callable[..., Any]) -> tuple[Callable[[object, ListenerContext], Any], object]:

@@ -174,7 +174,7 @@ class Reporter:
 
     def on_failed_attempt(self, job: Job, error: Exception) -> None:
         self._counters[job.listener].count_failure(job.listener, error)
-        text = "%s failed on %s (attempt %d)"
+        text = "%s failed on %s (attempt %d)" + job.listener.pipeline.handler.suggest_annotation(error)
         job.log(logging.ERROR, text, job.listener.name, job, job.progress.attempts, error=error)
 
     def on_failed_list(self, first: Job, size: int, error: Exception) -> None:

@@ -488,7 +488,7 @@ class ClientConnection:
         """Handle an unexpected disconnect: reconnect if failover is configured, and otherwise fail."""
         if not self.opened.done() and "stage: " not in str(error):
             stage = "open" if self.authenticated.done() else "SASL"
-            hint = ""
+            hint = handshake.suggest_port(self.peer, stage) if isinstance(error, ConnectionLostError) else ""
             if stage == "open" and self.options.vhost and self.remote is None:  # RabbitMQ hangs up without a reason
                 hint = f"; check that the virtual host {self.options.vhost!r} exists"
             error.args = (f"{error}{hint} (stage: {stage})", *error.args[1:])

@@ -10,6 +10,9 @@ from jmsish.errors import ConnectionLostError, InvalidClientIDError
 from jmsish.options import ConnectionOptions
 from jmsish.profiles import PROFILES, Profile, recognise
 
+# RabbitMQ's default management ports, without and with TLS, and the AMQP port that goes with each.
+_MANAGEMENT_PORTS = {"15672": "5672", "15671": "5671"}
+
 
 def send_open(engine: Engine, hostname: str | None) -> None:
     """Write the open frame. `hostname`, if given, replaces the engine's.
@@ -50,9 +53,21 @@ def select_prefixes(options: ConnectionOptions, remote: Open, profile: Profile) 
 def timeout_error(peer: str, timeout: float | None, stage: str, cause: Exception) -> ConnectionLostError:
     """Return the error for a broker that did not finish a handshake stage within `timeout` seconds."""
     text = f"{peer} accepted the connection and did not answer within {timeout:g} s (stage: {stage})"
-    error = ConnectionLostError(f"{text}; check that this is an AMQP 1.0 port", scope="connection")
+    hint = suggest_port(peer, stage) or "; check that this is an AMQP 1.0 port"
+    error = ConnectionLostError(text + hint, scope="connection")
     error.__cause__ = cause
     return error
+
+
+def suggest_port(peer: str, stage: str) -> str:
+    """Return a suffix for the error of a failed handshake with RabbitMQ's management port, or else an empty string.
+
+    That web server waits for the rest of a request and then hangs up, so only its number identifies it.
+    """
+    port = peer.rpartition(":")[2]
+    if stage != "SASL" or port not in _MANAGEMENT_PORTS:
+        return ""
+    return f"; {port} is usually RabbitMQ's management port, and AMQP is on {_MANAGEMENT_PORTS[port]}"
 
 
 def check_client_id(client_id: object) -> str:

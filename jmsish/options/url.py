@@ -290,6 +290,8 @@ class _Parser:
         if scheme not in _SCHEMES:
             suggestion = _SCHEME_HINTS.get(scheme) or closest_name(scheme, _SCHEMES)
             hint = f": did you mean {suggestion!r}?" if suggestion else ""
+            if scheme in ("http", "https"):
+                hint = ": instead of a management console's address, use the broker's AMQP port, as in amqp://host:5672"
             raise self._error(address, f"unknown scheme{hint} (known: {', '.join(_SCHEMES)})")
         return scheme
 

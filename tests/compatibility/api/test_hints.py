@@ -5,6 +5,9 @@ import asyncio
 import pytest
 
 import jmsish
+from jmsish._api.connect import create_core
+from jmsish.options import parse_url
+from jmsish.testing import Harness
 
 
 def test_errors_name_the_remedy():
@@ -26,3 +29,71 @@ def test_embedded_broker_supports_async_with():
         assert not broker.is_running
 
     asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("api", [jmsish, jmsish.aio])
+@pytest.mark.parametrize("kind", ["MessageConsumer", "JMSConsumer"])
+@pytest.mark.parametrize("name", ["set_message_listener", "setMessageListener"])
+def test_java_listener_setter_names_the_property(api, kind, name):
+    consumer = object.__new__(getattr(api, kind))
+    with pytest.raises(AttributeError, match="consumer.listener = "):
+        getattr(consumer, name)
+    with pytest.raises(AttributeError, match="has no attribute 'other'$"):
+        consumer.other()
+
+
+@pytest.mark.parametrize(("port", "has_hint"), [(15672, True), (15671, True), (5672, False)])
+def test_failed_handshake_names_the_management_port(port, has_hint):
+    core = create_core(parse_url(f"amqp://broker.invalid:{port}"), None)
+    silence = core.handshake_timeout_error("SASL", jmsish.OperationTimeoutError("no answer"))
+    assert ("management port" in str(silence)) == has_hint
+    core.on_disconnected(jmsish.ConnectionLostError("the peer closed the socket"))
+    assert ("management port" in str(core.failure)) == has_hint
+
+
+def test_refused_login_shows_that_the_port_is_right():
+    core = create_core(parse_url("amqp://broker.invalid:15672"), None)
+    core.on_disconnected(jmsish.JMSSecurityError("the credentials were refused"))
+    assert "management port" not in str(core.failure)
+
+
+def test_url_of_a_management_console_names_the_amqp_port():
+    with pytest.raises(ValueError, match="management console.*5672"):
+        parse_url("http://broker.invalid:15672/#/queues")
+
+
+def index_unannotated(order):
+    return order["id"]
+
+
+def index_unannotated_list(orders):
+    return [order["id"] for order in orders]
+
+
+def index_message(order: jmsish.Message):
+    return order["id"]
+
+
+def index_number(order):
+    return order.json()["id"]["id"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("handler", "list_size", "has_hint"),
+    [
+        (index_unannotated, None, True),
+        (index_unannotated_list, 2, True),
+        (index_message, None, False),
+        (index_number, None, False),
+    ],
+)
+def test_indexing_an_unannotated_parameter_names_the_annotation(handler, list_size, has_hint, caplog):
+    worker = jmsish.Worker()
+    worker.listener("orders", list_size=list_size)(handler)
+    with Harness() as harness:
+        harness.start(worker)
+        harness.send("orders", json={"id": 7})
+        with pytest.raises(TypeError, match="not subscriptable"):
+            harness.advance(60)
+    assert ("annotate the parameter as dict" in caplog.text) == has_hint
