@@ -34,13 +34,12 @@ from jmsish.client.send_tracker import Completion
 from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq import choose_basic_type
 from jmsish.codec.message import MessageTemplate, encode_for_send
+from jmsish.codec.message.sections import DEFAULT_PRIORITY
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, UnsupportedFeatureError
 from jmsish.message import Message, body_to_message, copy_send_headers, is_message
 from jmsish.message.factory import JSON_CONTENT_TYPE, JSONText
 from jmsish.modes import DeliveryMode
-
-DEFAULT_PRIORITY = 4  # JMS 3.1, 3.4.10
 
 Overrides = tuple[
     DeliveryMode | None, int | None, Duration | None, Duration | None, Mapping[str, Any] | None, MessageID | None
@@ -57,7 +56,7 @@ class ProducerSettings(StrictAttributes):
         self._disable_message_id = False
         self._disable_message_timestamp = False
         self._delivery_mode = DeliveryMode.PERSISTENT
-        self._priority = DEFAULT_PRIORITY
+        self._priority: int | None = None
         self._time_to_live = 0.0
         self._delivery_delay = 0.0
 
@@ -97,7 +96,7 @@ class ProducerSettings(StrictAttributes):
     @property
     def priority(self) -> int:
         """The priority of sent messages, from 0 (lowest) to 9. The default is 4."""
-        return self._priority
+        return DEFAULT_PRIORITY if self._priority is None else self._priority
 
     @priority.setter
     def priority(self, priority: int) -> None:

@@ -13,6 +13,7 @@ from jmsish.destination import Destination, parse_destination
 from jmsish.message import Message
 from jmsish.message.fields import EXCHANGE, ORIGINAL_ROUTE
 from jmsish.message.headers import to_string
+from jmsish.types import Long
 
 ORIGINAL_DESTINATION = "jmsish_original_destination"
 ORIGINAL_MESSAGE_ID = "jmsish_original_message_id"
@@ -24,6 +25,8 @@ DEAD_LETTER_RECORD = (
     ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID, ORIGINAL_SUBSCRIPTION, ORIGINAL_CLIENT_ID, ORIGINAL_TOPIC, ERROR,
     ERROR_TYPE, ATTEMPTS, *ORIGINAL_ROUTE.values(),
 )  # fmt: skip
+ORIGINAL_TIMESTAMP = "jmsish_original_timestamp"
+"""Unlike the record of a failure, this stays true if the message is moved to another source and fails there."""
 
 RETRY_PREFIX = "jmsish_retry_"
 RETRY_QUEUE = RETRY_PREFIX + "queue"
@@ -45,6 +48,14 @@ def read_original_id(message: Message, source: Destination | None) -> str | None
     return original or message.jms_message_id
 
 
+def read_original_timestamp(message: Message) -> Long | None:
+    """Return the earliest known time at which a message was sent, in milliseconds since the epoch."""
+    for time in (message._properties.get(ORIGINAL_TIMESTAMP), message.jms_timestamp):
+        if isinstance(time, int) and 0 < time <= Long.MAX:
+            return Long(time)
+    return None
+
+
 def read_original_topic(message: Message, source: Destination, retry_queue: Destination | None) -> Destination | None:
     """Return the topic to which the original of a copy was published, if that is recorded for this source."""
     topic = to_string(message._properties.get(ORIGINAL_TOPIC))
@@ -63,9 +74,16 @@ def record_route(annotations: Mapping[str, Any]) -> dict[str, str]:
 def read_record(message: Message, source: Destination | None, retry_queue: Destination | None) -> dict[str, Any]:
     """Return the properties that a worker has recorded on a message for this source."""
     properties = message._properties
-    if ORIGINAL_DESTINATION not in properties and RETRY_QUEUE not in properties:
+    if (
+        ORIGINAL_DESTINATION not in properties
+        and RETRY_QUEUE not in properties
+        and ORIGINAL_TIMESTAMP not in properties
+    ):
         return {}
     names = [*DEAD_LETTER_RECORD] if is_replayed(message, source) else []
+    # After a replay, a dead letter that the broker has made has only the timestamp.
+    if names or ORIGINAL_DESTINATION not in properties:
+        names.append(ORIGINAL_TIMESTAMP)
     if is_retry(message, retry_queue):
         names += [ORIGINAL_TOPIC, *ORIGINAL_ROUTE.values()]
         names += [name for name in properties if name.startswith(RETRY_PREFIX)]

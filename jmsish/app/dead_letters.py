@@ -16,7 +16,12 @@ from jmsish.app.handlers import create_reply
 from jmsish.app.policy import Decision, Detail, error_text, error_type
 from jmsish.app.routing import Listener
 from jmsish.client.vendor import Vendor
-from jmsish.codec.message.forwarding import EncodedMessage, copy_for_forwarding, encode_smallest_copy
+from jmsish.codec.message.forwarding import (
+    EncodedMessage,
+    copy_for_forwarding,
+    encode_smallest_copy,
+    read_stated_priority,
+)
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message, TextMessage
 from jmsish.message.fields import REMOTE_ERROR
@@ -44,8 +49,17 @@ def default_dead_letter_queue(source: Destination, subscription: str | None, ven
         names.insert(0, path.rpartition("/Subscriptions/")[2])
     for name in names:
         if not set(name) & set("*#>,?"):
-            return Queue(f"{name}.dead")
+            return Queue(f"{_flatten_exchange_address(name, vendor)}.dead")
     raise ValueError(f"cannot derive a dead-letter queue from the pattern {names[-1]!r}: pass dead_letter=")
+
+
+def _flatten_exchange_address(name: str, vendor: Vendor | None) -> str:
+    """Turn an exchange's address into ``EXCHANGE.KEY``. With a suffix alone, it would still lead to the exchange."""
+    if vendor is None or not name.startswith(vendor.exchange_prefixes):
+        return name
+    exchange_and_key = filter(None, name.split("/")[2:])
+    # RabbitMQ reserves the queue names that begin with "amq.".
+    return re.sub(r"^amq\.", "amq-", ".".join(exchange_and_key))
 
 
 def name_dead_letter_queue(listener: Listener, vendor: Vendor) -> None:
@@ -73,13 +87,14 @@ def create_dead_letter(message: Message, listener: Listener, decision: Decision,
         record[bookkeeping.ATTEMPTS] = attempts
     record[ORIGINAL_DESTINATION] = str(source.destination)
     record[bookkeeping.ORIGINAL_MESSAGE_ID] = bookkeeping.read_original_id(message, source.destination)
+    record[bookkeeping.ORIGINAL_TIMESTAMP] = bookkeeping.read_original_timestamp(message)
     record[bookkeeping.ORIGINAL_TOPIC] = _name_topic(message)
     record |= bookkeeping.record_route(message.annotations)
     if source.destination.is_topic:
         record[bookkeeping.ORIGINAL_SUBSCRIPTION] = source.subscription or ""
         record[bookkeeping.ORIGINAL_CLIENT_ID] = source.subscription and listener.facts.client_id
     letter.properties.update({name: value for name, value in record.items() if value is not None})
-    return OutgoingMessage(target, letter, {"priority": message.jms_priority})
+    return OutgoingMessage(target, letter, {"priority": read_stated_priority(message)})
 
 
 def create_retry(
@@ -105,7 +120,7 @@ def create_retry(
     options: SendOptions = {
         "message_id": OriginalIdentity(message.jms_message_id, message.jms_timestamp),
         "delivery_mode": message.jms_delivery_mode,
-        "priority": message.jms_priority,
+        "priority": read_stated_priority(message),
         "time_to_live": AbsoluteExpiry(message.jms_expiration),
         "delivery_delay": delay if delay_queue is None else 0,
     }

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import jmsish
 from jmsish.app import bookkeeping
+from jmsish.client.expiry import is_dead_letter
 from jmsish.client.vendors.rabbitmq.delay import is_delay_queue
 from jmsish.message.fields import ABSOLUTE_EXPIRY_TIME, EXCHANGE, ORIGINAL_ROUTE, ROUTING_KEY
 from jmsish.message.headers import to_timestamp
@@ -91,6 +92,17 @@ def read_first_route(message: jmsish.Message) -> dict[str, str]:
             ):  # the oldest is last
                 return bookkeeping.record_route({EXCHANGE: exchange, ROUTING_KEY: key})
     return {}
+
+
+def read_first_send_time(message: jmsish.Message, queue: jmsish.Queue) -> int | None:
+    """Return when a dead letter was first sent, in milliseconds since the epoch. Return None for any other message."""
+    properties = message.properties
+    # A broker's dead letter keeps its timestamp, whereas a worker's has the time of the failure.
+    if bookkeeping.ORIGINAL_DESTINATION in properties and bookkeeping.ORIGINAL_TIMESTAMP not in properties:
+        return None
+    if message._source is not None and (read_dead_letter(message, queue) or is_dead_letter(message._source, queue)):
+        return bookkeeping.read_original_timestamp(message)
+    return None
 
 
 def has_expired(message: jmsish.Message, connection: jmsish.Connection) -> bool:

@@ -19,6 +19,7 @@ from typing import Any
 import jmsish
 from jmsish.cli.errors import UsageError
 from jmsish.cli.parsing import parse_json
+from jmsish.codec.message.sections import DEFAULT_PRIORITY
 from jmsish.message.base import _RESERVED_PROPERTIES
 from jmsish.types import Array, Decimal32, ULong
 
@@ -96,6 +97,9 @@ def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
     headers = {_header_name(name): str(value) for name, value in headers.items() if value is not None}
     if unknown := headers.keys() - _HEADER_NAMES.values():
         raise ValueError(f'unknown header {min(unknown)!r:.60}: use "properties", or one of {", ".join(HEADERS)}')
+    # An envelope shows the default for a message without a priority. Stating it would raise its rank on RabbitMQ.
+    if headers.get("priority") == str(DEFAULT_PRIORITY):
+        del headers["priority"]
     return message, {name: value for name, value in headers.items() if name in HEADERS}
 
 

@@ -6,8 +6,8 @@ import secrets
 from contextlib import suppress
 
 import jmsish
-from jmsish.app.bookkeeping import ORIGINAL_MESSAGE_ID
-from jmsish.cli.dead_letters import has_expired
+from jmsish.app.bookkeeping import ORIGINAL_MESSAGE_ID, ORIGINAL_TIMESTAMP
+from jmsish.cli.dead_letters import has_expired, read_first_send_time
 from jmsish.cli.errors import CommandError
 from jmsish.client.expiry import is_dead_letter
 from jmsish.client.held import HeldDeliveries
@@ -66,6 +66,8 @@ class MoveFilter:
             )
         outgoing = copy_for_forwarding(message)
         set_annotation(outgoing, _MOVE_ID, self._move_id)
+        if (sent_at := read_first_send_time(message, self.queue)) is not None:
+            outgoing.properties[ORIGINAL_TIMESTAMP] = sent_at
         if has_expired(message, self._connection):
             outgoing.jms_expiration = 0
         return outgoing

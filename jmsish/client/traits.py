@@ -36,6 +36,8 @@ class Traits:
     """Raises `UnsupportedFeatureError` for a destination that the client cannot consume from."""
     has_subscription_paths: bool = False
     """A queue's name of the form ``TOPIC/subscriptions/NAME``, in any letter case, is a subscription."""
+    exchange_prefixes: tuple[str, ...] = ()
+    """A name that begins with one of these is the address of an exchange, even in a `Queue`."""
     refusal_hint: Callable[[AmqpError], str] = lambda error: ""
     """Returns advice to append to the error for a refused consumer."""
     takes_topic_capability: bool = True

@@ -26,7 +26,7 @@ from jmsish._api.arguments import (
     to_seconds,
 )
 from jmsish._api.listeners import CompletionListener
-from jmsish._api.producer import DEFAULT_PRIORITY, set_properties
+from jmsish._api.producer import set_properties
 from jmsish.app.context import SendOptions, check_send_options, remove_bookkeeping
 from jmsish.client.telemetry import resolve_telemetry
 from jmsish.codec import decode
@@ -85,7 +85,7 @@ def create_row(
         now=now,
         destination=target,
         delivery_mode=DeliveryMode.PERSISTENT if mode is None else DeliveryMode(mode),
-        priority=DEFAULT_PRIORITY if priority is None else check_priority(priority),
+        priority=None if priority is None else check_priority(priority),
         ttl=ttl,
         delivery_time=now + delay if delay else 0,
     )
@@ -312,7 +312,7 @@ def _read_head(data: bytes, body_descriptor: bytes) -> _Head:
     other_group = properties.get("JMSXGroupID")
     return _Head(
         None if header.durable else DeliveryMode.NON_PERSISTENT,
-        None if header.priority == DEFAULT_PRIORITY else header.priority,
+        header.stated_priority,
         AbsoluteExpiry(expiry) if (expiry := values[fields.ABSOLUTE_EXPIRY_TIME]) else None,
         annotations.delivery_time or 0,
         str(other_group) if group is None and other_group is not None else group,

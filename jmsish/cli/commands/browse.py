@@ -5,12 +5,13 @@ from __future__ import annotations
 import argparse
 from collections.abc import Generator, Iterator
 from contextlib import closing, suppress
+from datetime import datetime, timezone
 from functools import partial
 from itertools import islice
 
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
-from jmsish.cli.dead_letters import has_expired, read_dead_letter
+from jmsish.cli.dead_letters import has_expired, read_dead_letter, read_first_send_time
 from jmsish.cli.errors import UsageError
 from jmsish.cli.management import ManagementClient, open_management
 from jmsish.cli.message_output import write_json, write_line
@@ -33,7 +34,7 @@ examples:
   jmsish browse amqp://localhost orders --delayed       the messages that are not due yet, the next one first
   jmsish browse amqp://localhost orders --acquired      the messages that consumers hold
 
-Without --json, each dead letter's ID, source and reason go to standard error, before its body.
+Without --json, each dead letter's ID, source, reason and time of first send go to standard error, before its body.
 Browsing does not change delivery counts. By default, it shows the messages that are ready for delivery.
 It includes expired messages that the broker still holds, and says how many there are.
 --delayed and --acquired need the bundled broker and permission to use its management node.
@@ -118,8 +119,17 @@ def write_with_reason(message: jmsish.Message, queue: jmsish.Queue) -> None:
     with suppress(jmsish.MessageFormatError):  # the body may be readable although the properties are not
         letter = read_dead_letter(message, queue)
         if letter is not None and letter.source != queue:  # otherwise it has been replayed
-            print_error(f"{message.jms_message_id or 'a message'} failed on {letter.source}: {letter.reason}")
+            reason = letter.reason + describe_first_send(message, queue)
+            print_error(f"{message.jms_message_id or 'a message'} failed on {letter.source}: {reason}")
     write_line(message)
+
+
+def describe_first_send(message: jmsish.Message, queue: jmsish.Queue) -> str:
+    if (milliseconds := read_first_send_time(message, queue)) is not None:
+        # A sender can state a time that no calendar has.
+        with suppress(OverflowError, OSError, ValueError):
+            return f" (first sent {datetime.fromtimestamp(milliseconds // 1000, timezone.utc):%Y-%m-%dT%H:%M:%SZ})"
+    return ""
 
 
 def browse_state(

@@ -27,6 +27,7 @@ from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
 from jmsish.cli.queue_lookup import QueueLookup
 from jmsish.cli.queue_scan import needs_scan, scan_queue
+from jmsish.codec.message.forwarding import read_stated_priority
 
 DEFAULT_TIMEOUT = 30.0
 
@@ -55,6 +56,7 @@ The command says when it creates a target queue. Other brokers may create either
 Each message moves once, even if it fails again and comes back meanwhile. If a message is malformed or the target
 refuses it, the move stops with status 1 and leaves it on the queue. Headers, properties and body are kept; the message
 ID, timestamp and delivery count are reset, and the first sender's instructions to the broker are removed.
+A dead letter keeps the time of its first send in the property jmsish_original_timestamp.
 
 A dead letter that has expired moves without its expiry time. Other expired messages stay, and the status is then 1,
 unless you add --option local_message_expiry=false.
@@ -131,7 +133,8 @@ def send_timeout(arguments: argparse.Namespace, url: str, options: dict[str, Any
 def send_options(message: jmsish.Message) -> dict[str, Any]:
     """Return the arguments of `send` that preserve a message's delivery mode, priority and expiration time."""
     time_to_live = AbsoluteExpiry(message.jms_expiration)
-    return {"delivery_mode": message.jms_delivery_mode, "priority": message.jms_priority, "time_to_live": time_to_live}
+    priority = read_stated_priority(message)
+    return {"delivery_mode": message.jms_delivery_mode, "priority": priority, "time_to_live": time_to_live}
 
 
 @contextmanager

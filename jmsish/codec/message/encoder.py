@@ -21,6 +21,7 @@ from jmsish.codec.encoder import (
 from jmsish.codec.message.instructions import is_forwarded, without_instructions
 from jmsish.codec.message.sections import (
     APPLICATION_PROPERTIES,
+    DEFAULT_PRIORITY,
     MESSAGE_ANNOTATIONS,
     PROPERTIES,
     Header,
@@ -71,7 +72,7 @@ def encode_for_send(
     now: int,
     destination: Destination,
     delivery_mode: int,
-    priority: int,
+    priority: int | None,
     ttl: int,
     expiration: int | None = None,
     delivery_time: int = 0,
@@ -87,7 +88,7 @@ def encode_for_send(
     ``now + ttl``. ``timestamp`` is 0 and ``message_id`` None if the producer disables them. ``delay_annotation`` names
     the annotation that this broker expects instead of ``x-opt-delivery-time``. ``annotated`` selects whether the other
     JMS annotations are sent. ``basic_type`` is the type for RabbitMQ's AMQP 0-9-1 consumers. An unmodified received
-    body is forwarded without re-encoding.
+    body is forwarded without re-encoding. A ``priority`` of None omits that field.
 
     Raises:
         ValueError: A value cannot be encoded. The message is left unchanged.
@@ -131,7 +132,7 @@ def encode_for_send(
     message._timestamp = timestamp
     message._destination = destination
     message._expiration = expiration
-    message._priority = priority
+    message._priority = DEFAULT_PRIORITY if priority is None else priority
     message._delivery_mode = _MODES[delivery_mode]
     message._delivery_time = delivery_time or now
     return payload
@@ -309,7 +310,7 @@ class MessageTemplate:
         *,
         prefixes: Prefixes = _NO_PREFIXES,
         delivery_mode: int = 2,
-        priority: int = 4,
+        priority: int | None = None,
         ttl: int = 0,
         id_prefix: str | None,
         stamped: bool = True,

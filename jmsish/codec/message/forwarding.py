@@ -36,6 +36,14 @@ def copy_for_forwarding(message: Message, omit_annotations: Collection[str] = ()
     return clone
 
 
+def read_stated_priority(message: Message) -> int | None:
+    """Return the priority with which to send a copy of a received message: None if its sender has stated none."""
+    source = message._source
+    if isinstance(source, ReceivedMessage) and source.prefix.header.stated_priority is not None:
+        return message.jms_priority
+    return None
+
+
 def set_annotation(message: Message, name: str, value: object) -> None:
     """Set a message annotation of a copy of a received message."""
     assert message._source is not None
@@ -61,7 +69,8 @@ def encode_smallest_copy(message: Message) -> bytes:
 
     The copy keeps the ID, and has no address. A message that could not be decoded becomes the body of the copy.
     """
-    source, header = message._source, Header(durable=True, priority=message.jms_priority)
+    source = message._source
+    header = Header(durable=True).with_priority(read_stated_priority(message))
     if not isinstance(source, ReceivedMessage):
         return encode_message(header=header, body=(fields.DATA, message.body))
     values = source.properties()

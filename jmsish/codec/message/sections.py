@@ -187,14 +187,30 @@ def check_sections(payload: bytes, pos: int = 0, last: int = 0, limit: int = max
         raise DecodeError("the message ends inside a section", size)
 
 
+DEFAULT_PRIORITY = 4  # AMQP 3.2.1 and JMS 3.1, 3.4.10
+
+
 class Header(NamedTuple):
     """The header section, with AMQP defaults for missing fields."""
 
     durable: bool = False
-    priority: int = 4
+    priority: int = DEFAULT_PRIORITY
     ttl: int | None = None
     first_acquirer: bool = False
     delivery_count: int = 0
+    states_default_priority: bool = False
+    """Whether the default priority is written out. RabbitMQ ranks a message without the field lowest."""
+
+    @property
+    def stated_priority(self) -> int | None:
+        """The priority, or None if the field is missing."""
+        is_stated = self.states_default_priority or self.priority != DEFAULT_PRIORITY
+        return self.priority if is_stated else None
+
+    def with_priority(self, priority: int | None) -> Header:
+        """Return a copy that states this priority, or none."""
+        effective = DEFAULT_PRIORITY if priority is None else priority
+        return self._replace(priority=effective, states_default_priority=priority == DEFAULT_PRIORITY)
 
 
 NO_HEADER = Header()
@@ -225,6 +241,8 @@ def _decode_header(data: bytes) -> Header:
             raise DecodeError(f"header field {Header._fields[index]} is {value!r}: expected {expected.__name__}", 0)
         values[index] = convert(value)
     header = Header(*values)
+    if fields[1:2] == [DEFAULT_PRIORITY]:
+        header = header.with_priority(DEFAULT_PRIORITY)
     if len(_HEADER_CACHE) >= _HEADER_CACHE_SIZE:
         _HEADER_CACHE.clear()
     _HEADER_CACHE[data] = header
@@ -275,10 +293,11 @@ def _skip_delivery_annotations(payload: bytes, pos: int) -> int:
 
 def encode_header(header: Header) -> bytes:
     """Encode a header section, omitting trailing fields that have their default value."""
-    durable, priority, ttl, first_acquirer, delivery_count = header
+    durable, _, ttl, first_acquirer, delivery_count, _ = header
+    priority = header.stated_priority
     fields = [
         TRUE if durable else FALSE,
-        NULL if priority == 4 else encode_ubyte(priority),
+        NULL if priority is None else encode_ubyte(priority),
         NULL if ttl is None else encode_uint(ttl),
         TRUE if first_acquirer else NULL,
         encode_uint(delivery_count) if delivery_count else NULL,

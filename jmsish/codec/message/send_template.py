@@ -29,14 +29,15 @@ pack_time = Struct(">q").pack
 
 
 @lru_cache(maxsize=256)
-def encode_send_header(delivery_mode: int, priority: int, ttl: int) -> bytes:
+def encode_send_header(delivery_mode: int, priority: int | None, ttl: int) -> bytes:
     """Encode the header section.
 
     A time to live beyond the field's 32 bits (49.7 days) is omitted, as by Qpid JMS, because brokers prefer the field
     to the absolute expiry time.
     """
     is_durable = delivery_mode == DeliveryMode.PERSISTENT
-    return encode_header(Header(is_durable, priority, ttl if 0 < ttl <= UInt.MAX else None))
+    header = Header(is_durable, ttl=ttl if 0 < ttl <= UInt.MAX else None)
+    return encode_header(header.with_priority(priority))
 
 
 def jms_annotations(type_code: int, destination_type: int, reply_to_type: int | None = None) -> list[bytes]:
@@ -70,7 +71,7 @@ class SendSettings(NamedTuple):
     destination: Destination
     prefixes: Prefixes
     delivery_mode: int
-    priority: int
+    priority: int | None
     ttl: int
     user_id: str | None
     content_type: str | None = None

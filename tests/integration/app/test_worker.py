@@ -102,6 +102,7 @@ def test_dead_letter_keeps_message_and_can_be_moved_back(worker, jms, broker):
     assert (letter.jms_priority, letter.jms_expiration, letter.jms_correlation_id) == (7, 0, "c")
     properties = letter.application_properties
     assert properties.pop("jmsish_original_message_id").startswith("ID:")
+    assert 0 < properties.pop("jmsish_original_timestamp") <= letter.jms_timestamp
     assert properties == {
         "region": "eu",
         "jmsish_error": "RuntimeError: no stock",

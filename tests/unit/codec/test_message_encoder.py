@@ -38,7 +38,7 @@ def section(code: int, value: Any) -> bytes:
 def encoded(message: Message, **given: Any) -> bytes:
     options: dict[str, Any] = {
         "message_id": "ID:1", "timestamp": NOW, "now": NOW, "destination": Queue("q"), "delivery_mode": 2,
-        "priority": 4, "ttl": 0,
+        "priority": None, "ttl": 0,
     }  # fmt: skip
     return encode_for_send(message, **{**options, **given})
 
