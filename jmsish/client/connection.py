@@ -47,7 +47,7 @@ from jmsish.client.trace import DeliveryTrace
 from jmsish.client.transaction import no_coordinator_error
 from jmsish.client.vendor import Provisioner, Vendor, VendorTable
 from jmsish.client.waiting_calls import WaitingCalls
-from jmsish.codec.conditions import DECODE_ERROR, EngineStateError, PeerLimitError
+from jmsish.codec.conditions import EngineStateError, PeerLimitError
 from jmsish.codec.performatives import Open
 from jmsish.codec.states import Accepted, AmqpError, TransactionalState
 from jmsish.destination import Destination, Prefixes
@@ -85,8 +85,6 @@ _ESTABLISHMENT_FAILED = "amqp:connection-establishment-failed"
 _DISPOSITION_FRAME_SIZE = 48
 
 _log = logging.getLogger("jmsish.client")
-
-_MIN_PLAUSIBLE_SIZE_LIMIT = 65_536
 
 
 class ClientConnection:
@@ -494,22 +492,11 @@ class ClientConnection:
             error.args = (f"{error}{hint} (stage: {stage})", *error.args[1:])
         if self.opened.done() and not self.offline:
             error = as_connection_lost(error)
-            if error.condition == DECODE_ERROR:
-                self._blame_largest_send()
+            self._vendors.on_connection_lost(self, error)
         if self.failover is None or self.closed or self.failure is not None:
             self.fail(error)
         else:
             self.interrupt(error)
-
-    def _blame_largest_send(self) -> None:
-        """Mark the session whose send has probably made the broker close the connection with a decode error.
-
-        ActiveMQ Classic does that for a message above its limit, and names neither the message nor the limit. If any
-        message was too large, the largest one was.
-        """
-        largest = max((session.largest_send for session in self.sessions), default=0)
-        for session in self.sessions:
-            session.has_oversized_send = session.largest_send == largest > _MIN_PLAUSIBLE_SIZE_LIMIT
 
     def fail(self, error: JMSError) -> None:
         """Fail the connection permanently, along with all waiting calls.

@@ -124,7 +124,7 @@ class Vendor(Traits):
 
 @dataclass(frozen=True, kw_only=True)
 class VendorTable:
-    """What a connection needs to know of all products while it opens."""
+    """What a connection needs to know of all products, where it cannot rely on having recognised one."""
 
     choose_hostname: Callable[[ConnectionOptions, Sequence[str]], str | None]
     """Guesses the product from its SASL mechanisms. Returns the host name for our open frame, or None for the usual."""
@@ -132,3 +132,5 @@ class VendorTable:
     """Returns an error if that guess was wrong, given the virtual host, the host name and the broker's profile."""
     identify: Callable[[Profile, Mapping[Any, Any]], Vendor]
     """Returns the vendor for a profile and the properties of the peer's open frame."""
+    on_connection_lost: Callable[[ClientConnection, JMSError], None]
+    """Interprets the error that has ended an open connection, before its sessions learn of the loss."""

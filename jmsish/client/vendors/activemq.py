@@ -15,8 +15,12 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.redelivery import Requeue
 from jmsish.client.vendor import Vendor
 from jmsish.client.vendors.activemq_scheduler import remove_schedule
+from jmsish.codec.conditions import DECODE_ERROR
 from jmsish.engine.delivery import Delivery
+from jmsish.errors import JMSError
 from jmsish.profiles.profile import REQUEUES
+
+_MIN_PLAUSIBLE_SIZE_LIMIT = 65_536
 
 
 class RedeliverLocally(Requeue):
@@ -87,6 +91,19 @@ def _grant_for_poll(consumer: ClientConsumer) -> None:
         consumer.grant_once()
     else:
         consumer.grant_with_drain(link)
+
+
+def blame_largest_send(connection: ClientConnection, error: JMSError) -> None:
+    """Mark the session whose send has probably made the broker close the connection with a decode error.
+
+    Classic does that for a message above its limit, and names neither the message nor the limit. If any message was too
+    large, the largest one was. This runs under every profile, because a program can choose another one for Classic.
+    """
+    if error.condition != DECODE_ERROR:
+        return
+    largest = max((session.largest_send for session in connection.sessions), default=0)
+    for session in connection.sessions:
+        session.has_oversized_send = session.largest_send == largest > _MIN_PLAUSIBLE_SIZE_LIMIT
 
 
 VENDOR = Vendor(
