@@ -14,6 +14,7 @@ from jmsish._api.arguments import (
     Body,
     Duration,
     MessageID,
+    check_integer,
     check_priority,
     compose_message,
     to_destination,
@@ -151,19 +152,28 @@ class MessageList:
     Attributes:
         messages: The messages that the handler gets, as they arrived. The inbox leaves out the repeats by assigning a
             shorter list, and the worker counts the missing messages as skipped.
+        has_inbox: Whether the listener's middleware includes the inbox.
     """
 
-    def __init__(self, messages: list[Message]) -> None:
+    def __init__(self, messages: list[Message], has_inbox: bool = False) -> None:
         self.messages = messages
+        self.has_inbox = has_inbox
         self._copies: dict[int, Message] = {}  # by the identity of the original
+        self._listed_copies: list[Message] = []
+        self._listed_for: list[Message] | None = None
+        """The value of ``messages`` to which ``_listed_copies`` belongs."""
         self._records: list[dict[str, Any]] | None = None
 
     def read_copies(self) -> list[Message]:
         """Return the copies that the application may change. Each is made once."""
-        for message in self.messages:
-            if id(message) not in self._copies:
-                self._copies[id(message)] = copy.copy(message)
-        return [self._copies[id(message)] for message in self.messages]
+        if self._listed_for is not self.messages:
+            for message in self.messages:
+                if id(message) not in self._copies:
+                    self._copies[id(message)] = copy.copy(message)
+            self._listed_copies = [self._copies[id(message)] for message in self.messages]
+            self._listed_for = self.messages
+        # A caller may sort or empty its list, which must not change what an index means to the next caller.
+        return self._listed_copies.copy()
 
     def read_records(self, source: Destination | None, retry_queue: Destination | None) -> list[dict[str, Any]]:
         """Return what a worker has recorded on each message that is a replayed dead letter or a delayed copy."""
@@ -175,8 +185,8 @@ class MessageList:
 _NO_LISTENER = ListenerFacts()
 # The slots of a ListenerContext that are not pickled.
 _RUNTIME_SLOTS = (
-    "_assigned_messages", "_listener", "_message_list", "_offset", "_outcome", "_savepoint", "_variables",
-    "_waiting_since", "_waits_for_pool",
+    "_assigned_failed", "_assigned_messages", "_failed_by_index", "_listener", "_message_list", "_offset", "_outcome",
+    "_savepoint", "_variables", "_waiting_since", "_waits_for_pool",
 )  # fmt: skip
 
 current_context: ContextVar[ListenerContext | None] = ContextVar("jmsish_listener_context", default=None)
@@ -209,6 +219,7 @@ class ListenerContext:
         self._closed = False
         self._decode_error: Exception | None = None
         self._message_list: MessageList | None = None  # set for a listener with list_size
+        self._failed_by_index: dict[int, Exception] = {}
         self._listener = _NO_LISTENER
         self._variables: Context | None = None  # as the innermost code left them
         # The inbox sets the next four attributes.
@@ -253,6 +264,18 @@ class ListenerContext:
         self._assigned_messages = messages
 
     @property
+    def failed(self) -> Mapping[int, Exception]:
+        """The errors that have been passed to ``fail``, by index. A test that calls a handler directly reads this."""
+        if hasattr(self, "_assigned_failed"):
+            return self._assigned_failed
+        return self._failed_by_index
+
+    @failed.setter
+    def failed(self, value: Mapping[int, Exception]) -> None:
+        # A subclass may use this name for an attribute of its own.
+        self._assigned_failed = value
+
+    @property
     def _deadline(self) -> float | None:
         """The deadline on the worker's own clock, which a test cannot freeze."""
         return None if self.deadline is None else self.deadline - self._offset
@@ -283,7 +306,7 @@ class ListenerContext:
         if self._closed:
             raise IllegalStateError("cannot send after the handler has returned: use a JMSTemplate for background work")
         # In a list, no single acknowledgement could stand for the send.
-        if self._message_list is not None and self._savepoint is None:
+        if self._message_list is not None and not self._is_inside_inbox:
             raise IllegalStateError("a listener with list_size can send only under the inbox: add outbox.inbox")
         # A received message carries the worker's ``validate_property_names``. A test's empty context has no worker, so
         # it accepts every name that some worker would.
@@ -315,6 +338,40 @@ class ListenerContext:
         elif record := read_record(self._message, self.destination, self._listener.retry_queue):
             body, options = _remove_record(body, options, record)
         return body, options
+
+    def fail(self, index: int, error: Exception) -> None:
+        """Treat one message of a list as if its own call had raised an error.
+
+        The other messages succeed when the handler returns. If the handler raises instead, this call has no effect.
+
+        Args:
+            index: The message's position in the list that the handler was given, from 0.
+            error: The exception that decides whether the message is retried, paused or dead-lettered.
+
+        Raises:
+            TypeError: ``index`` is not an ``int``, or ``error`` is not an instance of ``Exception``.
+            ValueError: The list has no such index.
+            IllegalStateError: The handler has already returned, or its listener has the inbox or no ``list_size``.
+        """
+        message_list = self._message_list
+        if self._closed:
+            raise IllegalStateError("cannot fail a message after the handler has returned")
+        if message_list is None and self.destination is not None:
+            raise IllegalStateError("context.fail needs a listener with list_size: raise the error instead")
+        if self._is_inside_inbox or (message_list is not None and message_list.has_inbox):
+            raise IllegalStateError("under the inbox, a list is one transaction: raise the error instead")
+        if message_list is not None:
+            check_integer(index, "index", 0, len(message_list.messages) - 1)
+        else:
+            # A test's context does not know the handler's list.
+            check_integer(index, "index", 0)
+        if not isinstance(error, Exception):
+            raise TypeError(f"error must be an exception, such as ValueError(reason), not a {type(error).__name__}")
+        self._failed_by_index[index] = error
+
+    @property
+    def _is_inside_inbox(self) -> bool:
+        return self._savepoint is not None
 
     def close(self) -> None:
         """Reject further sends. The worker calls this when the handler returns or raises."""

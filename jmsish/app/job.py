@@ -264,7 +264,8 @@ class Job:
         """Return the context and the context variables for a call of the handler."""
         context = self.context = self.create_context()
         if self.listener.settings.flow.list_size is not None:
-            context._message_list = MessageList([self.message, *(job.message for job in self.followers)])
+            messages = [job.message for job in (self, *self.followers)]
+            context._message_list = MessageList(messages, has_inbox=bool(self.listener.inboxes))
         if (time_limit := self.listener.settings.time_limit) is not None:
             context._begin_time_limit(time_limit)
         variables = self.variables = copy_context()
@@ -286,6 +287,7 @@ class Job:
     def record_result(self, context: ListenerContext, result: object) -> None:
         """Take over the sends and the reply of a handler that has succeeded."""
         if context._message_list is not None:
+            self._warn_of_result(result)
             return self._record_list_result(context, context._message_list)
         # The broker has taken the message back during the call, after its consumer timeout or the end of its lock.
         # Record the loss now, so that the redelivery is not taken for a crash. The close would record it too late,
@@ -303,16 +305,41 @@ class Job:
         if self._monitor is not None:
             self._monitor.on_result(self)
 
+    def _warn_of_result(self, result: object) -> None:
+        """Warn once if a handler for a list returns a value, which is how some other libraries report failures."""
+        if result is not None and not self.listener.has_warned_of_result:
+            self.listener.has_warned_of_result = True
+            text = (
+                "%s returned a value, which a listener with list_size ignores: to report a failed message, raise, or "
+                "call context.fail(index, error)"
+            )
+            self.log(logging.WARNING, text, self.listener.name)
+
     def _record_list_result(self, context: ListenerContext, messages: MessageList) -> None:
-        """Give each job of a list its own context, because the counts and the observers are for single messages."""
+        """Give each job of a list its result, or the ``failure`` that the handler has reported for it.
+
+        Each job also gets a context of its own, because the counts and the observers are for single messages.
+
+        Raises:
+            Exception: The reported error of a message that was alone, which thus fails like any single message.
+        """
+        failed = context._failed_by_index
+        if failed and not self.followers:
+            raise failed[0]
         # The inbox has removed the repeats from ``messages``, so a job that is missing there counts as skipped.
         handled = set() if self.is_repeat else set(map(id, messages.messages))
-        for job in (self, *self.followers):
+        for index, job in enumerate((self, *self.followers)):
             own = job.context = job.create_context()
-            own.state, own.sent, job.variables = context.state, context.sent if job is self else [], self.variables
+            own.state = context.state
+            job.variables = self.variables
+            # Only the first job carries the list's sends, so that each is made once.
+            own.sent = context.sent if job is self else []
             own._closed = True
             own._outcome = context._outcome if id(job.message) in handled else Outcome(None, is_repeat=True)
-            job.record_result(own, None)
+            if index in failed:
+                job.record_handler_error(failed[index])
+            else:
+                job.record_result(own, None)
 
     @property
     def is_repeat(self) -> bool:

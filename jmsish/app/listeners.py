@@ -102,8 +102,8 @@ class Listeners:
             list_size: If set, the handler takes a list of up to this many bodies, at most 1,000, and the annotation
                 of its first parameter is a list of the types above. Under the inbox, a list is one database
                 transaction. If the handler raises, it is called for each half, and only a single message uses an
-                attempt. This excludes ``concurrency``, ``batch_size``, ``type``, ``reply_errors``, ``retry="requeue"``,
-                ``max_deliveries=1`` and a smaller ``prefetch``.
+                attempt; see also ``ListenerContext.fail``. This excludes ``concurrency``, ``batch_size``, ``type``,
+                ``reply_errors``, ``max_deliveries=1`` and a smaller ``prefetch``.
             list_wait: Seconds for which a list may wait to fill, counted from its first message.
 
         Returns:

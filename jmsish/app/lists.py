@@ -6,6 +6,7 @@ message that is alone has the retries, the pauses and the dead letter of any oth
     Event                                        Method           Result
     a first delivery arrives                     add              it joins the list, up to the size and the bytes
     a redelivery arrives                         add              it ends the list, and goes alone afterwards
+    a delayed copy arrives                       add_retry        it goes alone afterwards, and the list goes on filling
     the handler fails                            halve            each half is tried, in order
     the first message is due for a dead letter   set_first_apart  it goes alone, and the rest follows
 
@@ -59,6 +60,9 @@ class ListPlan:
         self.due_at = due_at
         self.redelivery: Job | None = None
         """The message that has ended the list, and comes after it."""
+        self.retries: list[Job] = []
+        """The delayed copies that have arrived among the list's messages."""
+        self._size = size
         self._free_bytes = math.inf if max_bytes is None else max_bytes
         self._parts = [Part([])]
         """The parts to try, of which the last is next."""
@@ -70,8 +74,24 @@ class ListPlan:
             self.redelivery, self.room = job, 0
             return
         self._parts[0].jobs.append(job)
+        self.room -= 1
+        self._count_bytes(job)
+
+    def add_retry(self, job: Job) -> None:
+        """Take a delayed copy, which has no place in the queue's order. As many may wait as a list has messages."""
+        self.retries.append(job)
+        if len(self.retries) >= self._size:
+            self.room = 0
+        self._count_bytes(job)
+
+    def _count_bytes(self, job: Job) -> None:
         self._free_bytes -= len(job.delivery.payload)
-        self.room = self.room - 1 if self._free_bytes > 0 else 0
+        if self._free_bytes <= 0:
+            self.room = 0
+
+    @property
+    def has_parts(self) -> bool:
+        return bool(self._parts)
 
     def take_next(self, leaves_out: Callable[[Job], bool]) -> Part | None:
         """Remove and return the next part to try, without the messages that ``leaves_out`` has disposed of."""

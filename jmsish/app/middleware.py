@@ -124,13 +124,14 @@ class Pipeline:
 
 
 class _InnerCall:
-    """Encloses what one ``call_next`` runs. It keeps the context variables, and drops the sends of a failed call."""
+    """Encloses what one ``call_next`` runs. It keeps the context variables, and drops what a failed call recorded."""
 
     def __init__(self, context: ListenerContext) -> None:
         self._context = context
 
     def __enter__(self) -> None:
         self._earlier_sends = len(self._context.sent)
+        self._earlier_failures = self._context._failed_by_index.copy()
         self._context._variables = None
 
     def __exit__(self, error_class: type[BaseException] | None, *_: object) -> None:
@@ -141,6 +142,7 @@ class _InnerCall:
             # The middleware may catch the error. The message is then committed, and must not carry the failed call's
             # sends.
             del context.sent[self._earlier_sends :]
+            context._failed_by_index = self._earlier_failures
 
 
 def check_middleware(middleware: Middleware) -> Middleware:

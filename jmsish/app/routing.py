@@ -141,8 +141,6 @@ class ListenerSettings:
             raise ValueError("list_size cannot be combined with type: use a selector, or a queue for each type")
         if self.reply_errors:
             raise ValueError("list_size cannot be combined with reply_errors, because a list gets no reply")
-        if self.policy.requeues:
-            raise ValueError("list_size cannot be combined with retry='requeue': use 'hold'")
         if self.policy.max_deliveries == 1:
             raise ValueError("with list_size, max_deliveries must be above 1, or one crash dead-letters a whole list")
         for each in self.middleware:
@@ -172,6 +170,7 @@ class Listener:
         self.name = name
         self.facts = facts
         self.error_names: set[str] = set()
+        self.has_warned_of_result = False
         self.unrouted = UnroutedSends(name)
         self.settings = settings
         self.policy = settings.policy

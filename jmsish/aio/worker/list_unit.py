@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from jmsish.aio.worker.receiver import Abandoned
 from jmsish.aio.worker.unit import Unit
+from jmsish.app.dead_letters import read_retry
 from jmsish.app.job import Job
 from jmsish.app.lists import ListPlan, Part, may_join_list
 from jmsish.app.policy import Cause
@@ -17,12 +19,14 @@ class ListUnit(Unit):
     """Calls the handler with several messages. A single message takes the path of any ``Unit``, as a list of one."""
 
     async def _process(self, job: Job) -> None:
-        if may_join_list(job):
+        if may_join_list(job) and not self._is_retry(job):
             self._receiver.set_prefetch(self._batch.on_message(job.history.max_held, self._receiver.prefetch))
             plan = self._begin_list()
             self._add(plan, job)
             await self._fill(plan)
             await self._handle_parts(plan)
+            if not self._is_stopping():
+                await self._handle_retries(plan.retries)
             if plan.redelivery is None or self._is_stopping():
                 return
             job = plan.redelivery
@@ -35,7 +39,8 @@ class ListUnit(Unit):
         """
         if self._receiver.marks_releases and all(job.context is None and may_join_list(job) for job in self._jobs):
             plan = self._begin_list()
-            for job in self._jobs[:1]:  # it has arrived together with the stop
+            # In hand is a message that has arrived together with the stop, or the retries of the last list.
+            for job in self._jobs:
                 self._add(plan, job)
             await self._receiver.withdraw_credit()
             while plan.room and (received := self._receiver.take_unread()) is not None:
@@ -50,7 +55,14 @@ class ListUnit(Unit):
         assert flow.list_size is not None
         return ListPlan(flow.list_size, self._committer.client.options.prefetch_bytes, self._now() + flow.list_wait)
 
+    def _is_retry(self, job: Job) -> bool:
+        queue = self._dispatcher.retry_queue
+        return queue is not None and read_retry(job.message, queue) is not None
+
     def _add(self, plan: ListPlan, job: Job) -> None:
+        if self._is_retry(job) and may_join_list(job):
+            plan.add_retry(job)
+            return
         plan.add(job)
         if job is not plan.redelivery and (self._checks_first_deliveries or self._receiver.held.has_locks):
             job.admit(None, self._now())
@@ -79,12 +91,32 @@ class ListUnit(Unit):
     async def _handle_parts(self, plan: ListPlan) -> None:
         """Bring each message of the list to its commit. A stop allows the first call, and gives back what is left."""
         while part := plan.take_next(self._discard_if_expired):
-            if len(part.jobs) == 1:
-                await self._resolve(part.jobs[0])
-            else:
-                await self._attempt_list(plan, part)
-            if self._is_stopping() and self._jobs and self._jobs[0] is not plan.redelivery:
+            with self._put_first(part.jobs):
+                if len(part.jobs) == 1:
+                    await self._resolve(part.jobs[0])
+                else:
+                    await self._attempt_list(plan, part)
+            if self._is_stopping() and plan.has_parts:
                 raise Abandoned
+
+    async def _handle_retries(self, retries: list[Job]) -> None:
+        for job in retries:
+            job.admit(self._dispatcher.retry_queue, self._now())
+        await self._resolve_together(retries)
+
+    @contextmanager
+    def _put_first(self, jobs: list[Job]) -> Iterator[None]:
+        """Move messages ahead of the others in hand, because a unit works on the first ones.
+
+        Afterwards, restore the order of arrival, in which unfinished messages must go back to the broker.
+        """
+        arrived = self._jobs.copy()
+        self._jobs[:] = dict.fromkeys(jobs + arrived)
+        try:
+            yield
+        finally:
+            unfinished = set(self._jobs)
+            self._jobs[:] = [job for job in arrived if job in unfinished]
 
     def _discard_if_expired(self, job: Job) -> bool:
         """Treat a message that has expired in hand like one that has expired unread. Return whether it is gone."""
@@ -99,7 +131,7 @@ class ListUnit(Unit):
         return is_discarded
 
     async def _attempt_list(self, plan: ListPlan, part: Part) -> None:
-        """Call the handler once for the oldest messages in hand. Settle them, or give them back to the plan."""
+        """Call the handler once for the first messages in hand. Settle them, or give them back to the plan."""
         if not await self._prepare_call(plan, part):
             return
         jobs = part.jobs
@@ -117,7 +149,7 @@ class ListUnit(Unit):
             raise
         finally:
             first.followers = ()
-        await self._settle_list(jobs)
+        await self._settle_call(jobs)
 
     async def _prepare_call(self, plan: ListPlan, part: Part) -> bool:
         """Wait out a pause, and get a permit. Return False if the part has gone back to the plan instead."""
@@ -159,13 +191,46 @@ class ListUnit(Unit):
             self.reporter.on_failed_list(first, len(part.jobs), error)
             plan.halve(part)
 
+    # Settling
+
+    async def _settle_call(self, jobs: list[Job]) -> None:
+        """Commit the messages of a call that has returned, and then resolve those that it has passed to ``fail``."""
+        succeeded = [job for job in jobs if job.failure is None]
+        failed = [job for job in jobs if job.failure is not None]
+        # Decide first, because a handler's failure uses an attempt even if the connection is gone.
+        for job in failed:
+            self._decide(job)
+        with self._put_first(succeeded):
+            await self._settle_list(succeeded)
+        await self._resolve_together(failed)
+
     async def _settle_list(self, jobs: list[Job]) -> None:
         following = next(iter(self._jobs[len(jobs) :]), None)
         for job in jobs:
-            if job.sends:  # to a temporary destination; the inbox has stored all other sends
+            # Only the first job has sends. They go to temporary destinations, since the inbox has stored all others.
+            # Commit that job alone, so that a failed send does not roll back the rest.
+            if job.sends:
                 await self._attempt(job, careful=False)
-                await self._settle(keep=jobs[1])
+                await self._settle(keep=next(iter(jobs[1:]), following))
             elif not await self._committer.send(job, pipelined=False, careful=False):  # the transaction is full
                 await self._settle(keep=job)
                 await self._committer.send(job, pipelined=False, careful=False)
         await self._settle(keep=following)
+
+    async def _resolve_together(self, jobs: list[Job]) -> None:
+        """Resolve each message alone, but take turns, so that their backoffs run at the same time."""
+        now = self._now()
+        due_at = {job: now + (job.backoff or 0) for job in jobs}
+        while due_at:
+            # Dead letters and delayed copies go first, so that neither an outage nor a stop holds them up.
+            job = min(due_at, key=lambda each: (each.needs_handler, due_at[each]))
+            remaining = due_at.pop(job) - self._now()
+            if job.backoff is not None:
+                job.backoff = max(remaining, 0)
+            if job.needs_handler:
+                self._check_wanted()
+                job.check_expiry()
+            with self._put_first([job]):
+                await self._try_alone(job)
+            if job in self._jobs:
+                due_at[job] = self._now() + (job.backoff or 0)

@@ -459,19 +459,23 @@ class Unit:
     def _resolve(self, job: Job) -> None:
         """Work on the oldest message in hand, alone, until it is committed or the broker has taken it back."""
         while job in self._jobs:
-            self._committer.check(job)
-            # This is the failure of a send or a commit, since ``_attempt`` decides about a handler's failure itself. It
-            # counts against the message, because the check above has shown that the consumer has survived.
-            if job.failure is not None:
-                is_removal_refused = job.removal is not None and job.failure.cause is Cause.FAILED
-                self._decide(job)
-                if is_removal_refused and job.backoff is not None and self._receiver.held.has_locks:
-                    return self._leave_locked(job)
-            if job.backoff is not None:
-                self._check_wanted()
-                self._back_off(job)
-            self._attempt(job, careful=True)
-            self._commit()
+            self._try_alone(job)
+
+    def _try_alone(self, job: Job) -> None:
+        """Wait out the backoff of the first message in hand, and make one try at its handler, sends and commit."""
+        self._committer.check(job)
+        # This is the failure of a send or a commit, since ``_attempt`` decides about a handler's failure itself. It
+        # counts against the message, because the check above has shown that the consumer has survived.
+        if job.failure is not None:
+            is_removal_refused = job.removal is not None and job.failure.cause is Cause.FAILED
+            self._decide(job)
+            if is_removal_refused and job.backoff is not None and self._receiver.held.has_locks:
+                return self._leave_locked(job)
+        if job.backoff is not None:
+            self._check_wanted()
+            self._back_off(job)
+        self._attempt(job, careful=True)
+        self._commit()
 
     def _leave_locked(self, job: Job) -> None:
         """Go on without a message whose dead letter was refused. The broker redelivers it when its lock expires."""

@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from jmsish.testing import Harness, VirtualClock
-from tests.support.scenarios.list_scenarios import fail_on, spell
+from tests.support.scenarios.list_scenarios import fail_on, report, spell
 from tests.support.scenarios.shared_commit_scenarios import numbers
 
 
@@ -121,3 +121,150 @@ class TestPauses:
         service.start(fail_on("b", pause_for(10)))
         service.advance(10)
         assert spell(service.calls) == "abc ac"
+
+
+class TestRequeue:
+    @pytest.mark.parametrize(
+        ("source", "options"),
+        [("in", {}), ("topic://in", {"subscription": "s", "shared": True})],
+        ids=["queue", "topic"],
+    )
+    def test_bad_message_holds_up_no_other_and_is_retried_alone(self, service, source, options):
+        service.start(fail_on("b"), source, list_size=4, list_wait=60, retry="requeue", max_attempts=3, **options)
+        service.send("abcdefgh", source)
+        service.advance(0)
+        assert spell(service.calls) == "abcd ab a b cd efgh"
+        service.advance(4)
+        assert spell(service.calls[6:]) == "b b"
+        assert service.dead == ["b"]
+
+    def test_retry_does_not_shorten_the_list_among_which_it_arrives(self, service):
+        service.start(report("a"), list_size=3, list_wait=60, retry="requeue", max_attempts=2)
+        service.send("abcd")
+        service.advance(2)
+        service.send("ef")
+        service.advance(0)
+        assert spell(service.calls) == "abc def a"
+        assert service.dead == ["a"]
+
+    def test_no_more_retries_wait_than_a_list_has_messages(self, service):
+        service.start(report("ab"), list_size=2, list_wait=60, retry="requeue", max_attempts=2)
+        service.send("abc")
+        service.advance(2)
+        assert sorted(service.dead) == ["a", "b"]
+
+    def test_stop_handles_the_list_and_gives_back_the_retry(self, service):
+        service.start(report("a"), list_size=3, list_wait=60, retry="requeue", max_attempts=2)
+        service.send("abcd")
+        service.advance(2)
+        service.worker.stop()
+        assert spell(service.calls) == "abc d"
+        service.harness.start(service.worker)
+        service.advance(0)
+        assert service.dead == ["a"]
+
+
+class TestFail:
+    def test_backoffs_run_together_and_later_messages_wait(self, service):
+        service.send("abcdef")
+        service.start(report("acd"), list_size=4, max_attempts=3)
+        service.advance(3)
+        assert spell(service.calls) == "abcd a c d a c d ef"
+        assert service.times == [0, 1, 1, 1, 3, 3, 3, 3]
+        assert service.dead == [*"acd"]
+
+    def test_each_error_has_its_usual_meaning(self, service):
+        errors = {"a": jmsish.DependencyDown(retry_after=10), "b": KeyError(), "c": jmsish.DeadLetter()}
+        observed = []
+
+        def fail_once(bodies, context):
+            report(errors, errors.pop)(bodies, context)
+
+        @service.worker.observer
+        def observe(context, error):
+            observed.append((service.now, context.message.body, context.attempt, error is None))
+
+        service.send("abcd")
+        service.start(fail_once)
+        service.advance(10)
+        assert observed == [(0, "d", 1, True), (0, "c", 1, False), (10, "a", 1, True), (10, "b", 2, True)]
+
+    def test_harness_raises_the_error(self, service):
+        service.send("ab")
+        service.start(report("ab"))
+        with pytest.raises(KeyError, match="a"):
+            service.harness.wait_until_idle()
+
+    def test_handler_that_raises_afterwards_is_halved_without_using_an_attempt(self, service):
+        def act(bodies, context):
+            if len(bodies) == 4:
+                context.fail(0, jmsish.DeadLetter())
+                raise KeyError
+
+        service.send("abcd")
+        service.start(act)
+        service.advance(0)
+        assert spell(service.calls) == "abcd ab cd"
+        assert service.worker.health.failures == 0
+
+    def test_middleware_that_calls_again_forgets_the_failures_of_the_call_that_raised(self, service):
+        def retry(context, call_next):
+            context.fail(2, jmsish.DeadLetter())
+            try:
+                call_next()
+            except KeyError:
+                call_next()
+
+        def act(bodies, context):
+            if len(service.calls) == 1:
+                context.fail(0, jmsish.DeadLetter())
+                raise KeyError
+
+        retry.takes_lists = True
+        service.send("abc")
+        service.start(act, middleware=[retry])
+        service.advance(0)
+        assert service.dead == ["c"]
+
+    @pytest.mark.parametrize(
+        ("index", "error", "expected"),
+        [
+            (1, KeyError(), ValueError),
+            (-1, KeyError(), ValueError),
+            ("0", KeyError(), TypeError),
+            (0, KeyError, TypeError),
+            (0, SystemExit(), TypeError),
+        ],
+    )
+    def test_invalid_argument_is_refused(self, service, index, error, expected):
+        service.send("a")
+        service.start(lambda bodies, context: context.fail(index, error))
+        with pytest.raises(expected, match="must be"):
+            service.harness.wait_until_idle()
+
+    def test_is_refused_in_an_ordinary_handler(self, service):
+        service.send(['["a"]'])
+        service.start(report("a"), list_size=None)
+        with pytest.raises(jmsish.IllegalStateError, match="list_size"):
+            service.harness.wait_until_idle()
+
+    def test_is_refused_after_the_call(self, service):
+        contexts = []
+        service.send("ab")
+        service.start(lambda bodies, context: contexts.append(context))
+        service.advance(0)
+        with pytest.raises(jmsish.IllegalStateError, match="has returned"):
+            contexts[0].fail(0, KeyError())
+
+    def test_direct_call_shows_the_failures(self):
+        context = jmsish.ListenerContext()
+        assert context.failed == {}
+        context.fail(2, error := KeyError())
+        assert context.failed == {2: error}
+
+    @pytest.mark.parametrize(("result", "warnings"), [(None, 0), ([], 1)])
+    def test_returned_value_is_logged_once(self, service, caplog, result, warnings):
+        service.send("abcd")
+        service.start(lambda bodies, context: result, list_size=2)
+        service.advance(0)
+        assert caplog.text.count("context.fail(index, error)") == warnings

@@ -10,6 +10,7 @@ import pytest
 
 import jmsish
 import jmsish.aio
+from jmsish.app.context import MessageList
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.scenarios.blame_scenarios import Site
@@ -167,6 +168,22 @@ def test_context_has_the_messages_and_observers_get_each(site, app, bodies):
     run_until(worker, processed=len(bodies))
     assert observed == [(body, len(bodies), None) for body in bodies]
     assert sum(worker.health.listeners[0].duration_counts) == 1
+
+
+def test_indexing_the_messages_walks_them_only_once():
+    class Counting(list):
+        walks = 0
+
+        def __iter__(self):
+            self.walks += 1
+            return super().__iter__()
+
+    context = jmsish.ListenerContext()
+    context._message_list = MessageList(originals := Counting(map(jmsish.TextMessage, "abc")))
+    context.messages.reverse()
+    walks = originals.walks
+    assert [context.messages[index].body for index in range(3)] == [*"abc"]
+    assert originals.walks == walks
 
 
 def test_observer_gets_the_message_of_a_dead_letter(site):
@@ -358,10 +375,11 @@ def test_handler_can_be_called_directly():
     assert [send.message.body for send in context.sent] == ["ab"]
 
 
-def test_subclass_of_the_context_can_use_the_names_messages_and_list_for_itself():
+def test_subclass_of_the_context_can_use_the_names_messages_failed_and_list_for_itself():
     class Recording(jmsish.ListenerContext):
         def __init__(self):
             self.messages = []
+            self.failed = False
             super().__init__()
             self._list = []
 
@@ -369,6 +387,7 @@ def test_subclass_of_the_context_can_use_the_names_messages_and_list_for_itself(
     context.messages.append(context.message)
     context.send("out", "order")
     assert (len(context.messages), len(context.sent)) == (1, 1)
+    assert context.failed is False
 
 
 @pytest.mark.parametrize(
@@ -385,7 +404,6 @@ def test_subclass_of_the_context_can_use_the_names_messages_and_list_for_itself(
         ({"prefetch": 0}, "prefetch=0"),
         ({"type": "reading"}, "type"),
         ({"reply_errors": True}, "reply_errors"),
-        ({"retry": "requeue"}, "requeue"),
         ({"max_deliveries": 1}, "max_deliveries"),
         ({"middleware": [lambda context, call_next: call_next()]}, "takes_lists"),
     ],

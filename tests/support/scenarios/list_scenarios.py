@@ -39,6 +39,17 @@ def fail_on(guilty, error=KeyError):
     return act
 
 
+def report(guilty, error=KeyError):
+    """Return a handler that passes each of the guilty bodies to `context.fail`."""
+
+    def act(bodies, context):
+        for index, body in enumerate(bodies):
+            if body in guilty:
+                context.fail(index, error(body))
+
+    return act
+
+
 def spell(calls):
     return " ".join("".join(call) for call in calls)
 
@@ -130,6 +141,42 @@ class ListScenarios:
         send_backlog(site, "abcde")
         run_until(worker, processed=5)
         assert (spell(calls), worker.health.failures, worker.health.paused) == ("abcde a a a bcde", 0, 1)
+
+    def test_reported_failures_are_retried_alone_and_the_others_are_not_repeated(self, site, app):
+        worker = app.Worker(site.url)
+        calls = collect(site, worker, report("af"), max_attempts=2)
+        send_backlog(site, "abcdefghij")
+        run_until(worker, processed=8, dead_lettered=2)
+        assert spell(calls) == "abcdefgh a f ij"
+        assert worker.health.failures == 4
+        assert take_bodies(site.url, site.dead, 2) == ["a", "f"]
+        take(site.url, site.source, 0)
+
+    def test_stop_gives_back_only_the_reported_failures_in_order(self, site, app):
+        def act(bodies, context):
+            report("b")(bodies, context)
+            # A pause is shorter than the backoff, so the stop finds the worker waiting for this later message.
+            report("e", jmsish.DependencyDown)(bodies, context)
+
+        worker = app.Worker(site.url)
+        collect(site, worker, act, backoff=3600, max_backoff=3600)
+        send_backlog(site, "abcdefghij")
+        with run_on_virtual_time(worker) as time:
+            wait_for(lambda: worker.health.processed == 6)
+            time.wait_until_idle()
+        assert take_bodies(site.url, site.source, 4) == [*"beij"]
+
+    def test_reported_failure_keeps_its_attempt_through_a_lost_connection(self, site, app):
+        def act(bodies, context):
+            if len(calls) == 1:
+                site.cut_and_wait(worker)
+            report("b")(bodies, context)
+
+        worker = app.Worker(site.relay_url)
+        calls = collect(site, worker, act, max_attempts=2)
+        send_backlog(site, "abc")
+        run_until(worker, processed=2, dead_lettered=1)
+        assert spell(calls) == "abc a b c"
 
     def test_redelivery_goes_alone(self, site, app):
         worker = app.Worker(site.url)

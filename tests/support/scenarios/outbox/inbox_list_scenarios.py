@@ -15,7 +15,7 @@ from jmsish.contrib.inbox import inbox_key
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, take, wait_for
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
-from tests.support.scenarios.list_scenarios import spell
+from tests.support.scenarios.list_scenarios import report, spell
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 from tests.support.scenarios.outbox.transaction_scenarios import (
     WARNING,
@@ -136,6 +136,28 @@ class ListScenarios:
         assert (calls, health.skipped, health.dead_lettered) == ("bcd b cd c d", 1, 1)
         assert (project.effects, project.waiting, len(read_keys(project))) == (["b", "d"], 2, 3)
         assert caplog.text.count("it has been handled") == 1
+
+    def test_fail_is_refused_and_stores_nothing(self, project, broker):
+        store(project, broker, "abcd", report("c"))
+        [letter] = take(broker.url, "orders.dead")
+        assert letter.properties["jmsish_error_type"] == "IllegalStateError"
+        assert project.effects == [*"abd"]
+
+    def test_requeued_message_is_stored_once(self, project, broker):
+        def fail_once_on_b(names, context):
+            assert "b" not in names or context.attempt > 1
+
+        _, calls = store(project, broker, "abcd", fail_once_on_b, retry="requeue", max_attempts=2)
+        assert calls == "abcd ab a b cd b"
+        assert project.effects == [*"abcd"]
+
+    def test_send_to_a_temporary_queue_is_made_once(self, project, broker):
+        with jmsish.connect(broker.url) as connection:
+            session = connection.create_session()
+            queue = session.create_temporary_queue()
+            store(project, broker, "abc", lambda names, context: context.send(queue, "stored"))
+            consumer = session.create_consumer(queue)
+            assert [message.body for message in iter(consumer.receive_no_wait, None)] == ["stored"]
 
     def test_list_costs_a_fixed_number_of_statements(self, project, broker):
         """These are the claims, the handler's insert, the confirmation and the sends, besides BEGIN and COMMIT."""
