@@ -31,6 +31,8 @@ class Workload:
     size: int = SMALL
     targets: dict = field(default_factory=dict)
     """The rate to reach, as a multiple of each peer's."""
+    circulates: int = 0
+    """How many messages stay in the queue, because the client replaces each one that it takes."""
 
     @property
     def max_count(self):
@@ -44,6 +46,8 @@ WORKLOADS = {
     "sync_send": Workload("synchronous send", "sync_send", produces=1, targets={"proton": 3}),
     "transacted_single": Workload("1 in + 1 out + commit", "transacted_single", 1, 1),
     "transacted": Workload("10 in + 10 out + commit", "transacted", BATCH, BATCH, targets={"proton": 6}),
+    "rollback": Workload("rollback, then commit", "transacted_retry", circulates=1),
+    "rollback_100": Workload("rollback, then commit, 100 prefetched", "transacted_retry", circulates=100),
     "request_reply": Workload("request and reply", "request_reply"),
     "send_10k": Workload("synchronous send, 10 kB", "sync_send", produces=1, size=10_000),
     "receive_10k": Workload("streaming receive, 10 kB", "receive", consumes=1, size=10_000),
@@ -65,6 +69,8 @@ PYTHON_CLIENTS = {
     "echo": ("socket_echo", "socket"),
 }
 LIMITED_TO = {
+    # Proton keeps its prefetched messages at a rollback, so they would overtake the failed one.
+    "proton": [name for name in WORKLOADS if name != "rollback_100"],
     "presettled": ["transacted_single", "transacted"],
     "proton-examples": ["transacted"],
     "stomp.py": ["sync_send"],
@@ -100,8 +106,8 @@ class Series:
         """Run once, and return the rate and the costs in microseconds per operation."""
         client, helper, pid = self.contender.client, self.contender.helper, self.contender.broker_pid
         workload, count, queue = self.workload, self.count, self.queue
-        if workload.consumes:
-            helper.run("async_send", count * workload.consumes, queue, workload.size)
+        if backlog := count * workload.consumes + workload.circulates:
+            helper.run("async_send", backlog, queue, workload.size)
         needs_responder = workload.method == "request_reply" and helper is not client
         if needs_responder:
             helper.start("respond", count, queue)
@@ -113,6 +119,8 @@ class Series:
         if workload.produces and client.name != "echo":
             output = f"{queue}.out" if workload.consumes else queue
             helper.run("receive", count * workload.produces, output, workload.size)
+        if workload.circulates:
+            helper.run("receive", workload.circulates, queue, workload.size)
         if result.get("profile"):
             print(f"\n### Profile: {client.name}, {workload.title}\n{result['profile']}")
         self.latencies += result["latencies"]
@@ -225,6 +233,16 @@ def format_results(workload, results):
     return report.table([workload.title, *headings], rows)
 
 
+def format_summary(results):
+    """Return one table of the median rates, given each workload's series by client."""
+    clients = list(dict.fromkeys(client for by_client in results.values() for client in by_client))
+    rows = []
+    for name, by_client in results.items():
+        rates = {client: report.figure(median(series.values("rate"))) for client, series in by_client.items()}
+        rows.append([WORKLOADS[name].title, *(rates.get(client, "") for client in clients)])
+    return report.table(["per second", *clients], rows)
+
+
 def add_arguments(parser):
     clients = [*PYTHON_CLIENTS, "qpid-jms"]
     parser.add_argument("-n", type=int, help="operations per run; this skips the warm-up")
@@ -253,9 +271,11 @@ def run(options):
             except fetch.Missing as missing:
                 print(f"skipped: {missing}")
                 continue
+            last_pass = {}
             for name in options.only * options.passes:
-                results = measure(contenders, name, options)
+                results = last_pass[name] = measure(contenders, name, options)
                 print(format_results(WORKLOADS[name], results), end="\n\n", flush=True)
                 passes = figures.setdefault(broker, {}).setdefault(name, [])
                 passes.append({client: series.as_json() for client, series in results.items()})
                 report.write_json(options.json, figures)
+            print(format_summary(last_pass))

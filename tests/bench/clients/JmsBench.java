@@ -68,6 +68,7 @@ public final class JmsBench {
             case "sync_send": syncSend(connection, count, queue); break;
             case "transacted_single": transacted(connection, count, queue, 1); break;
             case "transacted": transacted(connection, count, queue, BATCH); break;
+            case "transacted_retry": transactedRetry(connection, count, queue); break;
             case "request_reply": requestReply(connection, count, queue); break;
             default: throw new IllegalArgumentException(method);
         }
@@ -161,6 +162,22 @@ public final class JmsBench {
                 receiveAndCheck(consumer);
                 producer.send(createMessage(session));
             }
+            session.commit();
+            lap();
+        }
+        stop();
+    }
+
+    private void transactedRetry(Connection connection, int count, String queue) throws JMSException {
+        Session session = connection.createSession(true, Session.SESSION_TRANSACTED);
+        MessageProducer producer = session.createProducer(session.createQueue(queue));
+        MessageConsumer consumer = session.createConsumer(session.createQueue(queue));
+        start();
+        for (int i = 0; i < count; i++) {
+            receiveAndCheck(consumer);
+            session.rollback();
+            receiveAndCheck(consumer);
+            producer.send(createMessage(session));
             session.commit();
             lap();
         }

@@ -65,6 +65,16 @@ class Program(BaseProgram):
     async def transacted_single(self, session, queue, count):
         await self.transacted(session, queue, count, batch=1)
 
+    async def transacted_retry(self, session, queue, count):
+        producer = await session.create_producer(queue)
+        consumer = await session.create_consumer(queue)
+        for _ in self.watch.laps(count):
+            self.check(await consumer.receive(TIMEOUT))
+            await session.rollback()
+            self.check(await consumer.receive(TIMEOUT))
+            await producer.send(self.text)
+            await session.commit()
+
     async def request_reply(self, session, queue, count):
         producer = await session.create_producer(queue)
         replies = await session.create_temporary_queue()

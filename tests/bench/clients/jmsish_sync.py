@@ -66,6 +66,16 @@ class Program(BaseProgram):
     def transacted_single(self, session, queue, count):
         self.transacted(session, queue, count, batch=1)
 
+    def transacted_retry(self, session, queue, count):
+        producer = session.create_producer(queue)
+        consumer = session.create_consumer(queue)
+        for _ in self.watch.laps(count):
+            self.check(consumer.receive(TIMEOUT))
+            session.rollback()
+            self.check(consumer.receive(TIMEOUT))
+            producer.send(self.text)
+            session.commit()
+
     def request_reply(self, session, queue, count):
         if self.broker is not None:
             threading.Thread(target=self.run, args=(self.respond, count, queue.name)).start()

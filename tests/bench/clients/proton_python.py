@@ -104,6 +104,8 @@ class Receiver(BaseHandler):
 class TransactedWorker(BaseHandler, TransactionHandler):
     """Receives and sends `batch` messages per commit. If `tuned`, it prefetches and settles before the discharge."""
 
+    output_suffix = ".out"
+
     def __init__(self, *arguments: Any, batch: int, tuned: bool) -> None:
         super().__init__(*arguments, prefetch=PREFETCH if tuned else 0, auto_accept=False)
         self.batch, self.tuned = batch, tuned
@@ -114,7 +116,9 @@ class TransactedWorker(BaseHandler, TransactionHandler):
         self.started = False
 
     def on_connection_opened(self, event: Any) -> None:
-        self.sender = self.container.create_sender(self.connection, self.queue + ".out", options=QueueNode())
+        self.sender = self.container.create_sender(
+            self.connection, self.queue + self.output_suffix, options=QueueNode()
+        )
         self.receiver = self.container.create_receiver(self.connection, self.queue, options=QueueNode())
         self.declare()
 
@@ -170,6 +174,31 @@ class TransactedWorker(BaseHandler, TransactionHandler):
         self.fail("aborted")
 
 
+class RetryingWorker(TransactedWorker):
+    """Rolls each message back once, and then replaces it in its own queue."""
+
+    output_suffix = ""
+    is_retry = False
+
+    def step(self) -> None:
+        if self.is_retry:
+            super().step()
+        elif self.transaction is not None and self.inbox:
+            message, delivery = self.inbox.popleft()
+            self.check(message)
+            self.transaction.accept(delivery)
+            self.transaction.abort()
+            self.transaction = None
+
+    def on_transaction_aborted(self, event: Any) -> None:
+        self.is_retry = True
+        self.declare()
+
+    def on_transaction_committed(self, event: Any) -> None:
+        self.is_retry = False
+        super().on_transaction_committed(event)
+
+
 class Program(BaseProgram):
     tuned = True
 
@@ -186,6 +215,9 @@ class Program(BaseProgram):
 
     def transacted_single(self, count: int, queue: str) -> None:
         TransactedWorker(self, queue, count, batch=1, tuned=self.tuned).run()
+
+    def transacted_retry(self, count: int, queue: str) -> None:
+        RetryingWorker(self, queue, count, batch=1, tuned=self.tuned).run()
 
     def blocking(self) -> Any:
         return BlockingConnection(self.url, timeout=TIMEOUT, allowed_mechs="ANONYMOUS")
