@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.compatibility.api.snapshot import MODULES, NAME_ONLY, add_to_record, list_breaks, read_record, snapshot
-from tests.support.docs.pages import PAGES, read
+from tests.support.docs.pages import PAGES, ROOT, read
 from tests.support.engine.markers import needs_proton
 
 
@@ -52,3 +52,10 @@ def test_check_covers_the_api_reference(current):
     documented = set(re.findall(r"^\.\. auto\w+:: ([\w.]+)", reference, re.MULTILINE))
     assert "jmsish.Session" in documented
     assert documented - {*current, *MODULES} == set()
+
+
+def test_architecture_page_gives_the_status_of_every_package():
+    rows = re.findall(r"\| (`[^|]+) \| (Public|Internal)", read("docs/explanation/architecture.md"))
+    shown = {name: status == "Public" for names, status in rows for name in re.findall(r"\w+", names)}
+    packages = [path.parent.name for path in ROOT.glob("jmsish/*/__init__.py")]
+    assert shown == {name: f"jmsish.{name}" in MODULES for name in packages}
