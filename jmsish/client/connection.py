@@ -40,6 +40,7 @@ from jmsish.client.queue_admin import QueueAdmin
 from jmsish.client.recovery import ConnectionRecovery, ConnectRequest
 from jmsish.client.redelivery import is_taken_back
 from jmsish.client.session import ClientSession
+from jmsish.client.start_reminder import StartReminder
 from jmsish.client.subscriptions import SubscriptionQueues, SubscriptionRegistry
 from jmsish.client.telemetry import Telemetry
 from jmsish.client.temporary import TemporaryDestinations
@@ -123,6 +124,7 @@ class ClientConnection:
         """The JMSXUserID for sent messages."""
 
         self.started = self.was_started = self.closed = False
+        self.start_reminder = StartReminder()
         self.open_requested = False
         """Whether the open frame has been sent, or is to be sent as soon as a broker is reached.
 
@@ -260,6 +262,10 @@ class ClientConnection:
             deadline = self.cbs.tick(now, deadline)
         self.process()
         self.vendor.on_tick(self)
+        if not self.was_started:
+            consumers = (consumer for session in self.sessions for consumer in session.consumers)
+            is_waiting = any(consumer.listening or consumer.waiter is not None for consumer in consumers)
+            self.start_reminder.tick(now - self.clock_offset, is_waiting)
         for session in self.sessions:
             if session.controller is not None and session.controller.is_unreachable and session.is_active:
                 retry_at = session.controller.retry_attach()

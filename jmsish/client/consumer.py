@@ -508,6 +508,8 @@ class ClientConsumer(LinkOwner):
                 self._has_demand = True
                 self.replenish()
             elif not wait:
+                if has_timed_out and not connection.was_started:
+                    connection.start_reminder.warn()
                 return None
             if not (yield from self._wait_for_delivery(deadline)):
                 if connection.offline or self.attachment.is_suspended:

@@ -46,6 +46,9 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("jmsish.client")
 
+# So many consumers of one queue in one session suggest a loop that creates one for each message.
+_MANY_CONSUMERS = 50
+
 
 class ClientSession:
     """A JMS session, backed by one AMQP session at a time."""
@@ -72,6 +75,7 @@ class ClientSession:
         self.consumers: list[ClientConsumer] = []
         """The consumers that messages are shared among. A closed one leaves before its link has ended."""
         self._consumers_by_source: dict[Hashable, list[ClientConsumer]] = {}  # Excludes browsers.
+        self._warned_of_many_consumers = False
         self.shared_sources: dict[Hashable, None] = {}
         """The source keys that have more than one consumer in this session. The dict serves as an ordered set."""
         self._prefetching: dict[Hashable, dict[ClientConsumer, None]] = {}
@@ -231,6 +235,10 @@ class ClientSession:
             group.append(consumer)
             if len(group) > 1:
                 self.shared_sources[consumer.source_key] = None
+            if len(group) >= _MANY_CONSUMERS and not self._warned_of_many_consumers:
+                self._warned_of_many_consumers = True
+                text = "a session has %d open consumers of %s, which slows it down: reuse one, or close each after use"
+                _log.warning(text, len(group), consumer.destination)
 
     def _unregister(self, consumer: ClientConsumer) -> None:
         self.consumers.remove(consumer)
