@@ -82,6 +82,8 @@ class Traits:
     """A durable subscription counts a failed delivery for each unfinished message, even at a clean detach."""
     limits_deliveries: bool = False
     """By default, the broker gives up on a message after a few deliveries, of which a refused commit costs one."""
+    max_counted_bytes: int | None = None
+    """By default, a larger message looks like a first delivery however often it has failed."""
     stalls_on_groups: bool = False
     """A queue stops at the first message whose group belongs to a consumer without credit."""
     appends_returns: bool = False

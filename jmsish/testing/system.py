@@ -253,6 +253,17 @@ class System:
     # Waiting
 
     def wait_until_idle(self, timeout: float | None, raise_errors: bool) -> Wait:
+        until = yield from self._wait_and_report(timeout, raise_errors)
+        self._record_list_waits()
+        return until
+
+    def _record_list_waits(self) -> None:
+        """Explain in the timeline why a wait has ended before a handler for a list was called."""
+        for worker in self._workers[:]:
+            for wait in worker.supervisor.describe_list_waits():
+                self.record.timeline.add(f"the harness is idle while {wait}")
+
+    def _wait_and_report(self, timeout: float | None, raise_errors: bool) -> Wait:
         self.consumers.test.is_waiting = True
         try:
             until = yield from self._wait(timeout)
@@ -271,12 +282,13 @@ class System:
     def advance(self, seconds: float, timeout: float | None, raise_errors: bool) -> Wait:
         end = self.clock() + seconds
         while True:
-            until = yield from self.wait_until_idle(timeout, raise_errors)
+            until = yield from self._wait_and_report(timeout, raise_errors)
             if until <= end + _ROUNDING_SECONDS:
                 self.clock._advance_to(until)
             elif self.clock() < end:
                 self.clock._advance_to(end)
             else:
+                self._record_list_waits()
                 return until
 
     def _wait(self, timeout: float | None) -> Wait:

@@ -5,18 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from jmsish.aio.worker.client import Client
 from jmsish.aio.worker.receiver import Abandoned
 from jmsish.aio.worker.unit import Unit
 from jmsish.app.dead_letters import read_retry
 from jmsish.app.job import Job
 from jmsish.app.lists import ListPlan, Part, may_join_list
 from jmsish.app.policy import Cause
+from jmsish.app.uncounted import UncountedMessages
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 
 
 class ListUnit(Unit):
     """Calls the handler with several messages. A single message takes the path of any ``Unit``, as a list of one."""
+
+    _uncounted: UncountedMessages | None = None
+    _ahead_of_oversized = 0
+    """How many more messages may lie ahead of a message above ``max_message_size``."""
+    _waiting_list: ListPlan | None = None
+    """The list for whose ``list_wait`` the unit sleeps."""
 
     async def _process(self, job: Job) -> None:
         if may_join_list(job) and not self._is_retry(job):
@@ -47,6 +55,51 @@ class ListUnit(Unit):
                 self._add(plan, self._take(*received))
             await self._handle_parts(plan)
         await super()._process_last()
+
+    # Messages that must go alone
+
+    @property
+    def _max_held(self) -> int:
+        """The number of messages in a full list and its read-ahead."""
+        flow = self._dispatcher.flow
+        assert flow.list_size is not None
+        return flow.list_size + (flow.prefetch or flow.list_size)
+
+    async def _prepare(self, client: Client) -> None:
+        limit = client.vendor.max_counted_bytes
+        if self._uncounted is None and limit is not None and not self.subscriber.source.is_private:
+            started_at = self._state.subscribed_at
+            assert started_at is not None
+            self._uncounted = UncountedMessages(limit, self._max_held, client.options.prefetch_bytes, started_at)
+        await super()._prepare(client)
+
+    def _take(self, message: Message, delivery: Delivery) -> Job:
+        job = super()._take(message, delivery)
+        if self._may_be_uncounted_redelivery(job) or self._ahead_of_oversized:
+            # With this history, the message joins no list, and nothing is read ahead during its call.
+            job.history = job.history._replace(max_held=1)
+        self._ahead_of_oversized = max(self._ahead_of_oversized - 1, 0)
+        return job
+
+    def _may_be_uncounted_redelivery(self, job: Job) -> bool:
+        if self._uncounted is None:
+            return False
+        now = self._committer.client.core.wall_milliseconds()
+        return self._uncounted.on_message(len(job.delivery.payload), job.message.jms_timestamp, now)
+
+    async def _on_oversized_message(self, client: Client, subscribed_at: float) -> None:
+        """Finish the messages ahead of an oversized message one at a time, and only then wait like any listener.
+
+        Another list would read up to that message again, and go back to the broker with it.
+        """
+        if self._ahead_of_oversized:
+            await super()._on_oversized_message(client, subscribed_at)
+        if self.subscriber.source.outlasts_consumer:
+            self._ahead_of_oversized = self._max_held
+
+    def _must_fetch_before(self, job: Job) -> bool:
+        # A fetch would read up to the oversized message too.
+        return not self._ahead_of_oversized and super()._must_fetch_before(job)
 
     # Forming
 
@@ -79,12 +132,25 @@ class ListUnit(Unit):
             if self._now() >= plan.due_at:
                 return await receiver.poll()  # a backlog may still be on its way
             receiver.call_on_arrival(self.wake)
+            self._waiting_list = plan
             with suppress(Abandoned):  # at a stop, the list is handled as it is
                 await self._sleep(plan.due_at)
+            self._waiting_list = None
             receiver.call_on_arrival(None)
             if receiver.has_ended:
                 raise Abandoned
         return received
+
+    def describe_list_wait(self) -> str | None:
+        """Tell a test why the handler has not been called, if ``list_wait`` is the reason. Any thread may call this."""
+        if (plan := self._waiting_list) is None:
+            return None
+        name = self._dispatcher.default_listener.name
+        seconds = round(max(plan.due_at - self._now(), 0), 3)
+        return (
+            f"{name} waits for its list to fill, for another {seconds:g} s of its list_wait: "
+            f"in a harness, call advance({seconds:g})"
+        )
 
     # Handling
 

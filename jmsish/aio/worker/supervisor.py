@@ -95,15 +95,21 @@ class UnitSupervisor:
         """Say what each busy unit is doing, if the worker uses the broker with this container ID."""
         if self.task.done() or not may_use_broker(self.connection, container_id):
             return
-        for state in [unit.state() for unit in self.units]:
+        for unit in self.units[:]:
+            state = unit.state()
             if (job := state.running) is not None:
                 yield f"{job.listener.name} is still running on {job}, after {state.running_for:.1f} s"
             elif state.problem is not None:
                 yield f"a worker is waiting: {state.problem}"
+            elif isinstance(unit, ListUnit) and (wait := unit.describe_list_wait()):
+                yield wait
             elif state.jobs:
                 job = state.jobs[0]
                 awaited = "its next attempt" if job.needs_handler else "the broker to take its sends or its commit"
                 yield f"{job.listener.name} holds {job}, which waits for {awaited}"
+
+    def describe_list_waits(self) -> list[str]:
+        return [wait for unit in self.units if isinstance(unit, ListUnit) and (wait := unit.describe_list_wait())]
 
     def read_idle(self) -> Idle | None:
         """Return until when the worker is idle, or None if it is busy. With asyncio, call this on the loop."""

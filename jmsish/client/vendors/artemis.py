@@ -38,6 +38,7 @@ VENDOR = Vendor(
     redelivery=DrainTwice,
     queue_admin=ArtemisAdmin,
     limits_deliveries=True,
+    max_counted_bytes=102_400,
     stalls_on_groups=True,
     shares_commits=True,
     refuses_before_rollback=True,

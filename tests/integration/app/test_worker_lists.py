@@ -21,6 +21,7 @@ from tests.support.scenarios.list_scenarios import (
     fail_on,
     send_backlog,
     spell,
+    wait_until_in_flight,
 )
 from tests.support.scenarios.shared_commit_scenarios import numbers
 
@@ -304,6 +305,45 @@ def test_subscription_gets_lists(site, app):
     assert spell(calls) == "abc def"
 
 
+def test_replayed_dead_letters_have_their_topic_in_a_list(site):
+    worker, topics = jmsish.Worker(site.url), []
+
+    @worker.listener("topic://events", list_size=2, list_wait=TIMEOUT)
+    def store(messages):
+        topics.extend(str(message.jms_destination) for message in messages)
+
+    record = {"jmsish_original_destination": "topic://events", "jmsish_original_topic": "topic://events.paid"}
+    with worker, jmsish.JMSTemplate(site.url) as jms:
+        for body in "ab":
+            jms.send("topic://events", body, properties=record)
+        wait_for(lambda: worker.health.processed == 2)
+    assert topics == ["topic://events.paid"] * 2
+
+
+def test_halves_are_not_called_once_the_consumer_is_gone(site, app):
+    def cut_and_fail_once(bodies, context):
+        if len(calls) == 1:
+            site.cut_and_wait(worker)
+            raise KeyError
+
+    worker = app.Worker(site.relay_url)
+    calls = collect(site, worker, cut_and_fail_once)
+    send_backlog(site, "abcd")
+    run_until(worker, processed=4)
+    assert spell(calls) == "abcd a b c d"
+
+
+def test_waiting_list_ends_with_its_consumer(site, app):
+    worker = app.Worker(site.relay_url)
+    calls = collect(site, worker, list_wait=3600)
+    with worker:
+        site.send(*"ab")
+        wait_until_in_flight(worker, 2)
+        site.relay.cut()
+        wait_for(lambda: worker.health.processed == 2)
+    assert spell(calls) == "a b"
+
+
 def test_call_has_one_span_with_a_link_to_each_message(site, app):
     pytest.importorskip("opentelemetry.sdk")
     from tests.support.jms.telemetry import Recorder
@@ -345,6 +385,18 @@ def test_list_wait_passes_on_the_clock_of_the_harness():
         assert spell(calls) == "abcd"
         harness.advance(1)
         assert spell(calls) == "abcd ef"
+
+
+def test_harness_names_list_wait_when_it_is_idle_or_times_out():
+    with start_in_harness(list_wait=60) as (harness, _):
+        harness.send("in", "a")
+        harness.wait_until_idle()
+        harness.advance(15)
+        *_, after_wait, after_advance = harness._system.record.render().splitlines()
+        assert after_wait.endswith("list_wait: in a harness, call advance(60)")
+        assert after_advance.endswith("advance(45)")
+        with pytest.raises(jmsish.OperationTimeoutError, match=r"list_wait.*advance\(45\)"):
+            harness.broker.queue("in").wait_for_depth(5, timeout=0.01)
 
 
 def test_message_that_expires_during_the_wait_is_left_out_and_counted(caplog):

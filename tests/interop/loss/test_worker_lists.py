@@ -1,14 +1,26 @@
 """`list_size` on real brokers."""
 
+import subprocess
+import sys
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import jmsish
 from tests.interop.support import on_brokers, slow
-from tests.support.app import blocking_api
+from tests.support.app import TIMEOUT, blocking_api, run_until, take, wait_for
 from tests.support.scenarios.blame_scenarios import Site
-from tests.support.scenarios.list_scenarios import ListScenarios, check_order_through_deployments
+from tests.support.scenarios.list_scenarios import (
+    ListScenarios,
+    check_order_through_deployments,
+    collect,
+    run_on_virtual_time,
+    send_backlog,
+)
+from tests.support.scenarios.shared_commit_scenarios import numbers
+
+LARGE = 110_000
 
 
 @pytest.fixture(params=["sync", *slow("aio")])
@@ -38,3 +50,61 @@ class TestRealBrokers(ListScenarios):
 def test_deployment_keeps_the_order_of_an_exclusive_queue(server, site, app, error, is_cut):
     site.source = f"exclusive.{uuid.uuid4().hex}"
     check_order_through_deployments(site, app, error, is_cut)
+
+
+@on_brokers("artemis", "classic-defaults", "rabbitmq:quorum")
+@pytest.mark.parametrize("is_live", [False, True])
+def test_messages_ahead_of_an_oversized_one_are_finished_before_the_listener_waits(site, app, is_live):
+    worker = app.Worker(site.url, max_message_size=20_000)
+    calls = collect(site, worker, list_size=50, list_wait=3600)
+    bodies = [*numbers(20), "x" * 60_000]
+    send_backlog(site, [] if is_live else bodies)
+    with run_on_virtual_time(worker) as time:
+        site.send(*bodies if is_live else [])
+        wait_for(lambda: (idle := time.read_idle()) and idle.until == 5)
+    assert sum(calls, []) == numbers(20)
+    assert take(site.url, site.source)[0].body == bodies[-1]
+
+
+def pad(bodies):
+    return [body.ljust(LARGE) for body in bodies]
+
+
+@on_brokers("artemis")
+def test_only_the_start_of_a_backlog_of_large_messages_goes_alone(site, app):
+    worker = app.Worker(site.url)
+    calls = collect(site, worker, list_size=5)
+    send_backlog(site, pad(numbers(40)))
+    run_until(worker, processed=40)
+    assert [len(call) for call in calls] == [1] * 10 + [5] * 6
+
+
+@on_brokers("artemis")
+def test_new_large_messages_make_full_lists(site, app):
+    worker = app.Worker(site.url)
+    calls = collect(site, worker, list_size=5, list_wait=TIMEOUT)
+    with worker:
+        site.send(*pad(numbers(10)))
+        wait_for(lambda: worker.health.processed == 10)
+    assert [len(call) for call in calls] == [5, 5]
+
+
+@pytest.mark.slow
+@on_brokers("artemis")
+@pytest.mark.parametrize("processes", [1, 2])
+@pytest.mark.parametrize("cause", ["length", "message"])
+def test_crashing_lists_of_large_messages_cost_no_good_message(site, tmp_path, cause, processes):
+    good = numbers(80)
+    send_backlog(site, pad(good if cause == "length" else [*good[:50], "crash", *good[50:]]))
+    arguments = [site.url, site.source.name, tmp_path / "stored", "80", "4" if cause == "length" else "10"]
+    command = [sys.executable, "-m", "tests.support.large_list_worker", *arguments]
+
+    def count_crashes(_):
+        crashes = 0
+        while subprocess.run(command, timeout=TIMEOUT).returncode == 70:
+            crashes += 1
+        return crashes
+
+    with ThreadPoolExecutor(processes) as supervisors:
+        assert sum(supervisors.map(count_crashes, range(processes))) > 0
+    assert set((tmp_path / "stored").read_text().split()) == set(good)
