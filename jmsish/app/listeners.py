@@ -65,7 +65,8 @@ class Listeners:
         Args:
             destination: A destination, a queue name or ``"topic://NAME"``.
             concurrency: The number of messages handled at the same time. Above 1, their order is kept only within a
-                message group.
+                message group. An unshared durable subscription allows that only where the units share one consumer:
+                on a broker without transactions, such as RabbitMQ, or with a shared commit.
             max_attempts: The number of failed attempts after which a message is dead-lettered.
             backoff: Seconds before the first retry. The delay doubles with each further retry.
             max_backoff: Seconds at which the delay stops growing.
@@ -89,7 +90,7 @@ class Listeners:
             durable: Whether the subscription collects messages while no worker is connected.
             shared: Whether several consumers can divide the subscription's messages between them.
             type: The JMSType to handle. The listeners of a destination then share a consumer, which keeps the order.
-                Other types go to the listener without a type, or else are dead-lettered.
+                Other types go to the listener without a type, or else are dead-lettered. A type has no wildcards.
             retry: ``"hold"`` keeps a failed message, and those behind it, until its next attempt. ``"requeue"`` sends
                 a delayed copy and moves on, which gives up the order.
             dead_letter_on: Exception classes for which a message is dead-lettered without retries.

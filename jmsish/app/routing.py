@@ -124,9 +124,10 @@ class ListenerSettings:
         concurrency = self.flow.concurrency
         if self.dead_letter == destination:
             raise ValueError(f"dead_letter must differ from the listener's destination, {destination}")
-        if concurrency > 1 and not self.source.is_divisible:
+        # Whether an unshared subscription allows this depends on the broker, so `Subscriber` checks that.
+        if concurrency > 1 and self.source.is_private:
             raise ValueError(
-                f"concurrency={concurrency} on {destination} requires a shared subscription: "
+                f"concurrency={concurrency} on {destination} requires a subscription: "
                 "pass subscription=NAME and shared=True"
             )
         if self.policy.requeues and destination.is_topic and self.source.subscription is None:
@@ -292,3 +293,13 @@ def find_competitors(dispatchers: Iterable[Dispatcher]) -> list[list[Listener]]:
         if source.selector is None and not may_be_private and None in dispatcher.listeners:
             by_source.setdefault(source, []).append(dispatcher.listeners[None])
     return [listeners for listeners in by_source.values() if len(listeners) > 1]
+
+
+def find_wildcard_types(dispatchers: Iterable[Dispatcher]) -> list[Listener]:
+    """Return the listeners whose type looks like a pattern. Within a word, as in a URI, ``#`` and ``>`` do not."""
+    return [
+        listener
+        for dispatcher in dispatchers
+        for jms_type, listener in dispatcher.listeners.items()
+        if jms_type is not None and ("*" in jms_type or {"#", ">"} & set(jms_type.split(".")))
+    ]

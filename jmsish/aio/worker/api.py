@@ -27,6 +27,7 @@ from jmsish.app.routing import (
     Source,
     create_dispatchers,
     find_competitors,
+    find_wildcard_types,
 )
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.app.signals import StopSignals
@@ -286,6 +287,12 @@ class Worker(Listeners):
                 "%s compete for the messages of %s, so each gets only some: give them a type= or a selector=",
                 " and ".join(listener.name for listener in listeners),
                 listeners[0].settings.source.destination,
+            )
+        for listener in find_wildcard_types(dispatchers):
+            _log.warning(
+                "%s has type=%r, which is no wildcard and matches only itself: register the handler for each type",
+                listener.name,
+                listener.settings.type,
             )
         telemetry = resolve_telemetry(self._settings.target.options.tracing)
         if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
