@@ -1,4 +1,4 @@
-"""Pings and queue operations: what a connection asks of the broker itself, and what a reconnect does to that."""
+"""Pings and management requests: what a connection asks of the broker itself, and what a reconnect does to that."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from concurrent.futures import Future
 from typing import Protocol, TypeVar
 
 from jmsish.client.errors import error_from_peer, unknown_outcome, wrap_error
+from jmsish.client.exchange_admin import ExchangeAdmin, RequestedBinding, RequestedExchange
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Interrupted, Procedure, StepFuture, complete, fail
 from jmsish.client.queue_admin import QueueAdmin, QueueInfo
@@ -24,6 +25,7 @@ from jmsish.errors import (
 )
 
 T = TypeVar("T")
+_Admin = TypeVar("_Admin", bound=QueueAdmin)
 
 
 class OwnDeadline(float):
@@ -41,7 +43,7 @@ class AdministrationHost(ConnectionContext, Protocol):
 
 
 class Administration:
-    """Runs one connection's pings and, one at a time, its queue operations."""
+    """Runs one connection's pings and, one at a time, its operations on queues and exchanges."""
 
     def __init__(self, connection: AdministrationHost) -> None:
         self._connection = connection
@@ -105,13 +107,36 @@ class Administration:
     def delete(self, queue: Destination) -> Procedure[bool]:
         return self.run(f"delete {queue}", lambda admin: admin.delete(admin.resolve(queue)))
 
+    def declare_exchange(self, exchange: RequestedExchange) -> Procedure[None]:
+        action = f"declare the exchange {exchange.name!r}"
+        return self._run(action, self._find_exchange_admin, lambda admin: admin.declare_exchange(exchange))
+
+    def delete_exchange(self, name: str) -> Procedure[None]:
+        return self._run(
+            f"delete the exchange {name!r}", self._find_exchange_admin, lambda admin: admin.delete_exchange(name)
+        )
+
+    def bind(self, binding: RequestedBinding) -> Procedure[None]:
+        action = f"bind {binding.queue} to the exchange {binding.exchange!r}"
+        return self._run(action, self._find_exchange_admin, lambda admin: admin.bind(binding))
+
+    def unbind(self, binding: RequestedBinding) -> Procedure[None]:
+        action = f"unbind {binding.queue} from the exchange {binding.exchange!r}"
+        return self._run(action, self._find_exchange_admin, lambda admin: admin.unbind(binding))
+
     def run(self, action: str, operation: Callable[[QueueAdmin], Procedure[T]]) -> Procedure[T]:
+        """Run an operation on a queue. `action` is for error messages."""
+        return self._run(action, self._find_queue_admin, operation)
+
+    def _run(
+        self, action: str, find_admin: Callable[[str], _Admin], operation: Callable[[_Admin], Procedure[T]]
+    ) -> Procedure[T]:
         """Run an operation, and again after a reconnect, unless it has already asked the broker to remove something."""
         while True:
             admin, removals = None, 0
             try:
                 yield from self._connection.open()
-                admin = self._find_admin(action)
+                admin = find_admin(action)
                 removals = admin.client.removals
                 return (yield from operation(admin))
             except JMSError as error:
@@ -122,17 +147,25 @@ class Administration:
                 if not isinstance(error, Interrupted):
                     raise
 
-    def _find_admin(self, action: str) -> QueueAdmin:
-        connection = self._connection
-        self._admin = self._admin or connection.create_queue_admin()
+    def _find_queue_admin(self, action: str) -> QueueAdmin:
+        self._admin = self._admin or self._connection.create_queue_admin()
         if self._admin is None:
-            peer = "a router" if connection.behind_router else connection.profile.title
-            if connection.options.profile is not None:
-                peer = f"another broker, or profile={connection.options.profile!r} is wrong"
-            raise UnsupportedFeatureError(
-                f"cannot {action}: that needs Artemis, RabbitMQ 4 or the bundled broker, but this is {peer}"
-            )
+            needed = "Artemis, RabbitMQ 4 or the bundled broker"
+            raise UnsupportedFeatureError(f"cannot {action}: that needs {needed}, but this is {self._name_peer()}")
         return self._admin
+
+    def _find_exchange_admin(self, action: str) -> ExchangeAdmin:
+        self._admin = self._admin or self._connection.create_queue_admin()
+        if not isinstance(self._admin, ExchangeAdmin):
+            needed = 'RabbitMQ 4, or a bundled broker or harness that was created with profile="rabbitmq"'
+            raise UnsupportedFeatureError(f"cannot {action}: that needs {needed}, but this is {self._name_peer()}")
+        return self._admin
+
+    def _name_peer(self) -> str:
+        connection = self._connection
+        if connection.options.profile is not None:
+            return f"another broker, or profile={connection.options.profile!r} is wrong"
+        return "a router" if connection.behind_router else connection.profile.title
 
     def _is_unanswered(self, error: JMSError) -> bool:
         is_lost = isinstance(error, (ConnectionLostError, OperationTimeoutError)) or self._connection.closed

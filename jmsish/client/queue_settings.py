@@ -28,9 +28,10 @@ class RequestedSettings:
         """Check and copy a caller's values. Raise `TypeError` or `ValueError` for one that no broker could take."""
         if not isinstance(exclusive_consumer, bool):
             raise TypeError(f"exclusive_consumer must be True or False, not {exclusive_consumer!r}")
-        if arguments is not None and not isinstance(arguments, Mapping):
-            raise TypeError(f"arguments must be a mapping of names to values, not {type(arguments).__name__}")
-        checked = {_check_name(name): _check_value(name, value) for name, value in (arguments or {}).items()}
+        checked = check_arguments(arguments)
+        for name in _NAMING_KEYS:
+            if name in checked:
+                raise ValueError(f"arguments cannot contain {name!r}: the first parameter alone names the queue")
         return cls(exclusive_consumer, checked)
 
     def translate(self, exclusive_name: str) -> dict[str, Value]:
@@ -71,13 +72,18 @@ def to_text(value: object) -> str:
     return str(value)
 
 
+def check_arguments(arguments: object) -> dict[str, Value]:
+    """Check and copy a caller's ``arguments``, which may be None."""
+    if arguments is not None and not isinstance(arguments, Mapping):
+        raise TypeError(f"arguments must be a mapping of names to values, not {type(arguments).__name__}")
+    return {_check_name(name): _check_value(name, value) for name, value in (arguments or {}).items()}
+
+
 def _check_name(name: object) -> str:
     if not isinstance(name, str):
-        raise TypeError(f"the name of a queue argument must be a str, not {name!r}")
+        raise TypeError(f"the name of an argument must be a str, not {name!r}")
     if not name or SURROGATE.search(name):
-        raise ValueError(f"invalid name of a queue argument: {name!r}")
-    if name in _NAMING_KEYS:
-        raise ValueError(f"arguments cannot contain {name!r}: the first parameter alone names the queue")
+        raise ValueError(f"invalid name of an argument: {name!r}")
     return str.__str__(name)
 
 
@@ -92,5 +98,5 @@ def _check_value(name: str, value: object) -> Value:
     if isinstance(value, str) and not SURROGATE.search(value):
         return str.__str__(value)
     if isinstance(value, (int, float, str)):
-        raise ValueError(f"the queue argument {name!r} must be a 64-bit integer, a finite float or valid Unicode text")
-    raise TypeError(f"the queue argument {name!r} must be a str, int, float or bool, not {type(value).__name__}")
+        raise ValueError(f"the argument {name!r} must be a 64-bit integer, a finite float or valid Unicode text")
+    raise TypeError(f"the argument {name!r} must be a str, int, float or bool, not {type(value).__name__}")

@@ -39,7 +39,7 @@ class RequestClient(ABC):
     def __init__(self, connection: ConnectionContext) -> None:
         self.session = _RequestSession(connection)
         self.removals = 0
-        """The number of requests sent so far that remove messages or a queue, and so must never be repeated."""
+        """The number of requests sent so far that remove something, and so must never be repeated."""
         self._connection = connection
         self._links: _LinkPair | None = None
         self._turn: Future[None] | None = None

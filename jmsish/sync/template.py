@@ -18,6 +18,7 @@ from jmsish.app.context import DeliveryOptions, SendOptions, check_send_options,
 from jmsish.app.default_url import create_settings, describe_url, require_url
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
 from jmsish.client.administration import Administration, OwnDeadline
+from jmsish.client.exchange_admin import RequestedBinding, RequestedExchange, check_exchange_name
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueInfo
 from jmsish.client.queue_settings import RequestedSettings
@@ -31,6 +32,7 @@ from jmsish.sync.pool import CachingSession, ManagedConnection, SessionPool
 from jmsish.sync.replies import ReplyQueue
 
 T = TypeVar("T")
+_Subject = TypeVar("_Subject")
 
 
 class _Resources:
@@ -219,7 +221,7 @@ class JMSTemplate:
             OperationTimeoutError: The broker did not answer in time.
             ConnectionLostError: The broker is unreachable.
         """
-        return self._manage(Administration.describe, queue, timeout)
+        return self._manage(Administration.describe, _to_queue(queue), timeout)
 
     def declare_queue(
         self,
@@ -249,7 +251,7 @@ class JMSTemplate:
             JMSError: The request failed; see ``queue_info``.
         """
         settings = RequestedSettings.from_keywords(exclusive_consumer, arguments)
-        self._manage(partial(Administration.declare, settings=settings), queue, timeout)
+        self._manage(partial(Administration.declare, settings=settings), _to_queue(queue), timeout)
 
     def purge_queue(self, queue: Queue | str, *, timeout: Duration | None = None) -> int:
         """Remove the messages of a queue that no consumer holds, including the delayed ones.
@@ -266,7 +268,7 @@ class JMSTemplate:
             JMSError: The request failed; see ``queue_info``. If the error has ``outcome_unknown`` set, the broker's
                 answer was lost. The messages may then be gone, and the request is not repeated.
         """
-        return self._manage(Administration.purge, queue, timeout)
+        return self._manage(Administration.purge, _to_queue(queue), timeout)
 
     def delete_queue(self, queue: Queue | str, *, timeout: Duration | None = None) -> None:
         """Delete a queue and its messages. A missing queue is no error.
@@ -280,19 +282,113 @@ class JMSTemplate:
             JMSError: The request failed; see ``queue_info``. If the error has ``outcome_unknown`` set, the broker's
                 answer was lost. The queue may then be gone, and the request is not repeated.
         """
-        self._manage(Administration.delete, queue, timeout)
+        self._manage(Administration.delete, _to_queue(queue), timeout)
+
+    def declare_exchange(
+        self,
+        name: str,
+        type: str,
+        *,
+        arguments: Mapping[str, str | int | float | bool] | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Create a durable exchange on RabbitMQ, or leave an existing one unchanged.
+
+        Args:
+            name: The exchange's exact name.
+            type: ``"direct"``, ``"topic"``, ``"fanout"`` or ``"headers"``.
+            arguments: Under ``"alternate-exchange"``, the exchange that gets the messages that match no binding.
+            timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
+
+        Raises:
+            InvalidDestinationError: The broker cannot have an exchange of this name.
+            IllegalStateError: The exchange exists with another type or other settings.
+            UnsupportedFeatureError: The broker is not RabbitMQ 4 or its emulation, or would ignore an argument.
+            ValueError: The type or an argument is invalid.
+            JMSError: The request failed; see ``queue_info``.
+        """
+        exchange = RequestedExchange.from_parameters(name, type, arguments)
+        self._manage(Administration.declare_exchange, exchange, timeout)
+
+    def bind_queue(
+        self,
+        queue: Queue | str,
+        exchange: str,
+        key: str = "",
+        *,
+        arguments: Mapping[str, str | int | float | bool] | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Add a binding from an exchange to a queue on RabbitMQ, beside its others. Repeating it is harmless.
+
+        Args:
+            queue: A ``Queue``, or its exact name.
+            exchange: The exchange's exact name.
+            key: The routing key to match, of at most 255 bytes. On a topic exchange, it can have ``*`` and ``#``.
+            arguments: For a headers exchange, the properties to match, and ``x-match``: ``"all"`` or ``"any"``.
+            timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
+
+        Raises:
+            InvalidDestinationError: The queue or the exchange does not exist.
+            UnsupportedFeatureError: The broker is not RabbitMQ 4 or its emulation.
+            ValueError: The key or an argument is invalid.
+            JMSError: The request failed; see ``queue_info``.
+        """
+        binding = RequestedBinding.from_parameters(_to_queue(queue), exchange, key, arguments)
+        self._manage(Administration.bind, binding, timeout)
+
+    def unbind_queue(
+        self,
+        queue: Queue | str,
+        exchange: str,
+        key: str = "",
+        *,
+        arguments: Mapping[str, str | int | float | bool] | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Remove the binding with exactly this key and these arguments on RabbitMQ. A missing binding is no error.
+
+        Args:
+            queue: A ``Queue``, or its exact name. It keeps its messages.
+            exchange: The exchange's exact name.
+            key: The key with which the queue was bound.
+            arguments: The arguments with which the queue was bound.
+            timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
+
+        Raises:
+            UnsupportedFeatureError: The broker is not RabbitMQ 4 or its emulation.
+            JMSError: The request failed; see ``queue_info``. If the error has ``outcome_unknown`` set, the broker's
+                answer was lost. The binding may then be gone, and the request is not repeated.
+        """
+        binding = RequestedBinding.from_parameters(_to_queue(queue), exchange, key, arguments)
+        self._manage(Administration.unbind, binding, timeout)
+
+    def delete_exchange(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Delete an exchange and its bindings on RabbitMQ, but no queue. A missing exchange is no error.
+
+        Args:
+            name: The exchange's exact name.
+            timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
+
+        Raises:
+            InvalidDestinationError: The name is invalid, or is reserved for the broker's own exchanges.
+            UnsupportedFeatureError: The broker is not RabbitMQ 4 or its emulation.
+            JMSError: The request failed; see ``queue_info``. If the error has ``outcome_unknown`` set, the broker's
+                answer was lost. The exchange may then be gone, and the request is not repeated.
+        """
+        self._manage(Administration.delete_exchange, check_exchange_name(name), timeout)
 
     def _manage(
-        self, operation: Callable[[Administration, Queue], Procedure[T]], name: Queue | str, timeout: Duration | None
+        self, operation: Callable[[Administration, _Subject], Procedure[T]], subject: _Subject, timeout: Duration | None
     ) -> T:
-        queue, seconds = _to_queue(name), self._to_seconds(timeout)
+        seconds = self._to_seconds(timeout)
         deadline, resources = OwnDeadline(monotonic() + seconds), self._resources()
         resources.connection.get_within(seconds)  # first, so that concurrent callers share a failed attempt
         if not resources.queue_turn.acquire(max(deadline - monotonic(), 0)):
             raise OperationTimeoutError(f"earlier queue operations did not end within {seconds:g} s; nothing was sent")
         try:
             connection = resources.connection.get_within(max(deadline - monotonic(), 0))
-            procedure = bounded(connection._core, deadline, operation(connection._core.administration, queue))
+            procedure = bounded(connection._core, deadline, operation(connection._core.administration, subject))
             return connection._driver.run(procedure)
         finally:
             resources.queue_turn.release()

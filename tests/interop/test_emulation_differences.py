@@ -18,6 +18,7 @@ from jmsish.testing import cut
 from tests.interop import fetch
 from tests.interop.support import TIMEOUT, on_brokers, wait_until
 from tests.support.docs.pages import read
+from tests.support.scenarios.exchange_scenarios import is_routed
 
 CLIENT = {"acknowledge_mode": jmsish.AcknowledgeMode.CLIENT}
 ATTEMPTS = 3  # A real broker can upset a probe, as when Artemis happens to scan for expired messages during it.
@@ -47,6 +48,9 @@ LISTED = {
         "order_after_two_lost_connections": Difference("0123", "1203", "restores the queue's order"),
         "large_body": Difference("ok", "SendRejectedError", "accepts a message above 16 MiB"),
         "anonymous_send_to_a_bare_name": Difference("ok", "SendRejectedError", "version 1 address"),
+        "empty_key_for_one_word": Difference(True, False, "`*` matches an empty key"),
+        "equivalent_patterns": Difference(False, True, "`#.*` and `*.#` are one binding"),
+        "float_header_for_an_integer": Difference(True, False, "the header 1.0 matches 1"),
         "priorities": Difference("57991144", "57199144", "has strict priorities"),
         "count_after_expiry": Difference(1, 3, "leaves expired messages out of `queue_info`"),
     },
@@ -307,6 +311,82 @@ def subscription_backlog(case):
     case.jms.send(case.topic, "a")
     name = f"{case.queue}.subscription" if case.is_rabbitmq else f"{case.queue}:global"
     return case.count(name), attempt(case.jms.purge_queue, name)
+
+
+# Exchanges
+
+
+def bind(case, exchange_type, key="", arguments=None):
+    """Bind the probe's queue to an exchange of the same name, and return the result of the attempt."""
+    case.jms.declare_queue(case.queue)
+    attempt(case.jms.declare_exchange, case.queue, exchange_type)
+    return attempt(case.jms.bind_queue, case.queue, case.queue, key, arguments=arguments)
+
+
+@probe
+def life_of_an_exchange(case):
+    jms, name = case.jms, case.queue
+    results = [attempt(jms.bind_queue, name, name), bind(case, "direct"), attempt(jms.declare_exchange, name, "topic")]
+    for _ in range(2):
+        results += [attempt(jms.unbind_queue, name, name), attempt(jms.delete_exchange, name)]
+    return results, case.count()
+
+
+@probe
+def predeclared_exchanges(case):
+    types = ("direct", "topic", "fanout", "headers")
+    results = [attempt(case.jms.declare_exchange, f"amq.{each}", each) for each in types]
+    return results, attempt(case.jms.delete_exchange, "amq.fanout")
+
+
+@probe
+def topic_patterns(case):
+    results = []
+    for pattern in "", "*", "#", "a.#", "a.*", "#.b", "a*", "a.*.b":
+        if bind(case, "topic", pattern) == "ok":
+            results.append([key for key in ("a", "a.", "a.b", "a..b", "ab") if is_routed(case.jms, case.queue, key)])
+            case.jms.unbind_queue(case.queue, case.queue, pattern)
+    return results
+
+
+@probe
+def empty_key_for_one_word(case):
+    return bind(case, "topic", "*") == "ok" and is_routed(case.jms, case.queue, "")
+
+
+@probe
+def equivalent_patterns(case):
+    if bind(case, "topic", "#.*") != "ok":
+        return None
+    case.jms.unbind_queue(case.queue, case.queue, "*.#")
+    return is_routed(case.jms, case.queue, "a")
+
+
+@probe
+def header_matches(case):
+    both, results = {"a": 1, "b": "x"}, []
+    modes = [{**both, "x-match": mode} for mode in ("all", "any", "ANY")]
+    for arguments in {}, both, *modes, {"x-match": "any"}, {"x-own": 1}:
+        results.append(bind(case, "headers", arguments=arguments))
+        if results[-1] == "ok":
+            messages = {}, {"a": 1}, {"a": jmsish.Long(1)}, {"a": "1"}, both
+            results.append([is_routed(case.jms, case.queue, properties=each) for each in messages])
+            case.jms.unbind_queue(case.queue, case.queue, arguments=arguments)
+    return results
+
+
+@probe
+def float_header_for_an_integer(case):
+    return bind(case, "headers", arguments={"a": 1}) == "ok" and is_routed(case.jms, case.queue, properties={"a": 1.0})
+
+
+@probe
+def route_through_an_alternate_exchange(case):
+    if bind(case, "fanout") != "ok":
+        return None
+    case.jms.declare_exchange(f"{case.queue}-first", "direct", arguments={"alternate-exchange": case.queue})
+    case.jms.send(f"/exchanges/{case.queue}-first/key", "a")
+    return case.describe_route(case.read(1)[0])
 
 
 # Names

@@ -15,6 +15,7 @@ from jmsish.broker.common.annotations import annotated, rewrite_head
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
+from jmsish.broker.emulation.rabbitmq_exchanges import RabbitMQExchanges
 from jmsish.broker.emulation.rabbitmq_management import Declaration, RabbitMQManagement
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
@@ -70,6 +71,7 @@ class RabbitMQNodes(RabbitMQ3Nodes):
 
     def __init__(self, *arguments: Any) -> None:
         self.declarations: dict[Queue, Declaration] = {}
+        self.managed_exchanges = RabbitMQExchanges(self)
         super().__init__(*arguments)
 
     def resolve(self, address: str, kind: str | None = None, permissions: Permissions = PERMISSIVE) -> Queue | Topic:
@@ -165,7 +167,7 @@ class RabbitMQConnection(EmulatedConnection):
             return super().request_node(address)
         if self._nodes.attaching is not None and not (self._nodes.attaching.remote_properties or {}).get("paired"):
             raise self.emulation.unsupported("the management address '/management' without a link pair")
-        return RabbitMQManagement(self.broker, self._nodes, self._nodes.declarations)
+        return RabbitMQManagement(self.broker, self._nodes, self._nodes.declarations, self._nodes.managed_exchanges)
 
     def _check_terminus(self, terminus: Source | Target) -> None:
         if "rabbitmq:volatile-queue" in terminus.capabilities:

@@ -1,16 +1,15 @@
-"""Emulates as much of RabbitMQ's ``/management`` node as the client's ``declare`` option and queue operations use."""
+"""Emulates as much of RabbitMQ's ``/management`` node as the client's ``declare`` option and a template use."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.nodes import EmulatedNodes
-from jmsish.broker.exchanges.bindings import target_id
+from jmsish.broker.emulation.rabbitmq_exchanges import RabbitMQExchanges
 from jmsish.broker.management.interfaces import ManagedConnection
 from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.queues.queue import Queue
@@ -43,12 +42,15 @@ class Declaration:
 
 
 class RabbitMQManagement(ManagementNode):
-    """Looks up, declares, binds, purges and deletes queues. Any other request gets the status 501."""
+    """Manages queues, exchanges and the bindings between them. Any other request gets the status 501."""
 
-    def __init__(self, broker: Broker, nodes: EmulatedNodes, declarations: dict[Queue, Declaration]) -> None:
+    def __init__(
+        self, broker: Broker, nodes: EmulatedNodes, declarations: dict[Queue, Declaration], exchanges: RabbitMQExchanges
+    ) -> None:
         super().__init__(broker)
         self._nodes = nodes
         self._declarations = declarations
+        self._exchanges = exchanges
 
     def add_reply_link(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
         connection.reply_queues[_REPLY_ADDRESS] = queue
@@ -62,7 +64,8 @@ class RabbitMQManagement(ManagementNode):
             return None, b""
         try:
             path, _, query = path.partition("?")
-            if method == "PUT" and query == "strict":  # From declare_queue, which must not ignore an argument.
+            # This query comes from declare_queue and bind_queue, which must not ignore an argument.
+            if query == "strict":
                 body = {**body, "strict": True}
             elif query:
                 body = dict(parse_qsl(query, keep_blank_values=True))
@@ -99,9 +102,21 @@ class RabbitMQManagement(ManagementNode):
                     return "404", f"no queue {name!r} in vhost '/'"
                 return "200", {"message_count": queues[name].purge()}
             case "GET", ["", "bindings"] if "dstq" in body:
-                return "200", self._find_bindings(body["dstq"], body["src"], body["key"])
+                return self._exchanges.list_bindings(body["dstq"], body["src"], body["key"])
             case "POST", ["", "bindings"] if "destination_queue" in body:
-                return self._bind(body["destination_queue"], body["source"], body["binding_key"])
+                # To subscribe needs no permission.
+                if body.get("strict"):
+                    _require(connection, "write", body["destination_queue"], "may_bind")
+                return self._exchanges.bind(body)
+            case "DELETE", ["", "bindings", name, source, key]:
+                _require(connection, "write", name, "may_bind")
+                return self._exchanges.unbind(name, source, key)
+            case "PUT", ["", "exchanges", name]:
+                _require(connection, "configure", name, "may_create", kind="exchange")
+                return self._exchanges.declare(name, body)
+            case "DELETE", ["", "exchanges", name]:
+                _require(connection, "configure", name, "may_delete", kind="exchange")
+                return self._exchanges.delete(name)
         raise self._nodes.emulation.unsupported(f"the management request {method} {'/'.join(path)}")
 
     def _declare(self, connection: ManagedConnection, name: str, body: Mapping[str, Any]) -> Queue:
@@ -142,23 +157,6 @@ class RabbitMQManagement(ManagementNode):
             "consumer_count": len(queue.consumers),
         }
 
-    def _find_bindings(self, name: str, source: str, key: str) -> list[dict[str, str]]:
-        exchange, queue = self._nodes.exchanges.get(source), self._nodes.queues.get(name)
-        if exchange is not None and queue is not None:
-            with suppress(Rejection, JMSError):
-                exchange.require_binding(target_id(queue), key)
-                return [{"source": source, "destination_queue": name, "binding_key": key}]
-        return []
-
-    def _bind(self, name: str, source: str, key: str) -> tuple[str, Any]:
-        exchange, queue = self._nodes.exchanges.get(source), self._nodes.queues.get(name)
-        if exchange is None or queue is None:
-            return "400", f"no {f'exchange {source!r}' if exchange is None else f'queue {name!r}'} in vhost '/'"
-        if exchange.gate.closed:
-            return "503", f"the exchange {source!r} is frozen"
-        self._nodes._bind(queue, exchange, key)
-        return "204", None
-
 
 def _find_unsupported(arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Return the arguments that the emulation could accept, but not honour."""
@@ -174,9 +172,9 @@ def _find_unsupported(arguments: Mapping[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in arguments.items() if not is_honoured.get(key, key in _KNOWN_ARGUMENTS)}
 
 
-def _require(connection: ManagedConnection, access: str, queue: str, permission: str) -> None:
+def _require(connection: ManagedConnection, access: str, name: str, permission: str, kind: str = "queue") -> None:
     """Raise RabbitMQ's error for a kind of access, unless the user has the bundled broker's permission for it."""
     permissions = connection.permissions
     if not getattr(permissions, permission):
-        text = f"{access} access to queue {queue!r} in vhost '/' refused for user {permissions.user!r}"
+        text = f"{access} access to {kind} {name!r} in vhost '/' refused for user {permissions.user!r}"
         raise Rejection(UNAUTHORIZED_ACCESS, f"{text} (needs {permission})")

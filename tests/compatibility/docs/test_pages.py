@@ -51,6 +51,7 @@ def test_python_blocks_run_against_the_secured_bundled_broker(tmp_path):
 
 
 def hide_ids(text):
+    text = re.sub(r"first sent [\dT:-]+Z", "first sent", text)
     return re.sub(r"ID:\S+", "ID:", text).splitlines()
 
 

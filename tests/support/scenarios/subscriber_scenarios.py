@@ -1,5 +1,6 @@
 """What a subscriber meets on RabbitMQ and its emulation. Subclasses supply the fixture `url`."""
 
+import threading
 from contextlib import closing
 
 import pytest
@@ -73,3 +74,62 @@ class DeadLetterScenarios(QueueFixtures):
         with worker:
             other.send(Topic(address), "disk full")
             assert take_bodies(url, f"{name}.letters.subscription") == ["disk full"]
+
+
+class WarningScenarios(QueueFixtures):
+    @pytest.mark.parametrize(
+        ("queue_type", "overflow", "warnings"),
+        [("quorum", "reject-publish-dlx", 1), ("quorum", "reject-publish", 0), ("classic", "reject-publish-dlx", 0)],
+    )
+    def test_overflow_that_drops_messages_is_logged_once(self, other, name, queue_type, overflow, warnings, caplog):
+        for _ in range(2):
+            other.declare_queue(name, arguments={"x-queue-type": queue_type, "x-overflow": overflow})
+        other.close()
+        assert caplog.text.count("drops its oldest message") == warnings
+
+    @pytest.mark.parametrize("options", [{}, {"redelivery_outcome": "rejected"}])
+    def test_deletion_by_max_redeliveries_is_logged_once(self, url, session, name, fill, options, caplog):
+        fill(name, 2)
+        with jmsish.connect(url, max_redeliveries=0, prefetch=0, **options) as connection:
+            limited = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+            limited.create_consumer(name).close()
+            consumer = limited.create_consumer(name)
+            assert consumer.receive(TIMEOUT).body == "0"
+            limited.recover()
+            assert consumer.receive(TIMEOUT).body == "1"
+        assert take_bodies(url, name) == ["1"]
+        assert caplog.text.count("RabbitMQ deletes a message") == 1
+
+    def test_max_redeliveries_that_deletes_nothing_is_not_logged(self, url, name, caplog):
+        with jmsish.JMSTemplate(url, max_redeliveries=1, declare=True) as sender:
+            sender.send(name, "order")
+        with jmsish.connect(url, max_redeliveries=1, redelivery_outcome="released") as connection:
+            connection.create_session().create_consumer(name)
+        assert "RabbitMQ deletes" not in caplog.text
+
+
+def check_unshared_concurrency(app, url, name, **options):
+    """Check that an unshared subscription runs two groups at once, and each in order."""
+    worker = app.Worker(url, client_id=name, declare=True)
+    both_groups, seen = threading.Barrier(2), {"a": [], "b": []}
+
+    @worker.listener(Topic(name), subscription="billing", durable=True, concurrency=2, max_attempts=1, **options)
+    def record(number: int, context):
+        if number == 0:
+            both_groups.wait(TIMEOUT)
+        seen[context.message.properties["JMSXGroupID"]].append(number)
+
+    with worker, jmsish.JMSTemplate(url, timeout=TIMEOUT) as jms:
+        for number in range(10):
+            for group in seen:
+                jms.send(Topic(name), json=number, properties={"JMSXGroupID": group})
+        wait_for(lambda: worker.health.processed == 20)
+    assert seen == {"a": list(range(10)), "b": list(range(10))}
+
+
+def check_refused_concurrency(app, url, name, remedy):
+    """Check that an unshared subscription refuses concurrency at the start, with this remedy."""
+    worker = app.Worker(url, client_id=name)
+    worker.listener(Topic(name), subscription="billing", durable=True, concurrency=2)(fail)
+    with pytest.raises(jmsish.UnsupportedFeatureError, match=f"allows only one: use {remedy}$"):
+        worker.start()

@@ -1,35 +1,57 @@
-"""The queue operations on RabbitMQ 4.
+"""The operations on queues and exchanges on RabbitMQ 4.
 
 A delay queue is a queue like any other here. RabbitMQ cannot list queues over AMQP, so its target knows nothing of it.
 """
 
 from __future__ import annotations
 
+import logging
+import re
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from jmsish.client.connection import ClientConnection
+from jmsish.client.errors import wrap_error
+from jmsish.client.exchange_admin import ExchangeAdmin, RequestedBinding, RequestedExchange
 from jmsish.client.operations import Procedure
-from jmsish.client.queue_admin import QueueAdmin, QueueInfo, in_use_error, missing_error
+from jmsish.client.queue_admin import QueueInfo, in_use_error, missing_error
 from jmsish.client.queue_settings import RequestedSettings
+from jmsish.client.vendors.rabbitmq.management import ManagementClient
 from jmsish.client.vendors.rabbitmq.provisioner import declarer_of, queues_of
 from jmsish.client.vendors.rabbitmq.queues import (
+    MAX_NAME_BYTES,
     QUORUM,
     SINGLE_CONSUMER,
     UNDESCRIBED,
     QueueDescription,
+    check_name,
     queue_address,
     queue_name,
 )
 from jmsish.codec.conditions import RESOURCE_LOCKED
 from jmsish.destination import Destination, Queue
-from jmsish.errors import InvalidDestinationError, JMSError, JMSSecurityError, UnsupportedFeatureError
+from jmsish.errors import (
+    IllegalStateError,
+    InvalidDestinationError,
+    JMSError,
+    JMSSecurityError,
+    UnsupportedFeatureError,
+)
 
 _TYPE = "x-queue-type"
+_ALTERNATE = "alternate-exchange"
+# A status cannot tell these failures from others. If a name has a tilde, RabbitMQ 4.2.5 even sends none: it ends the
+# session, with a stack trace that quotes the reason.
+_MISSING_NODE = re.compile(r'(^|\[")no (queue|exchange) ')
+_OTHER_SETTINGS = re.compile(r'(^|\[")inequivalent arg ')
+
+_log = logging.getLogger("jmsish.client")
 
 
-class RabbitAdmin(QueueAdmin):
+class RabbitAdmin(ExchangeAdmin):
     connection: ClientConnection
+    client: ManagementClient
 
     def __init__(self, connection: ClientConnection) -> None:
         super().__init__(connection)
@@ -37,6 +59,8 @@ class RabbitAdmin(QueueAdmin):
         assert queues is not None
         self._queues = queues
         self.client = queues.client
+        self._dropping_queues: set[str] = set()
+        """The queues of which `_warn_of_overflow` has warned."""
 
     def resolve(self, queue: Destination) -> str:
         """Unlike a send, take a name such as ``/queues/orders`` literally, and not for the address of another queue."""
@@ -63,7 +87,18 @@ class RabbitAdmin(QueueAdmin):
         if not queue.is_new:
             shown = {SINGLE_CONSUMER: False, **queue.arguments, _TYPE: queue.type}
             settings.check_existing(name, wanted, shown, SINGLE_CONSUMER)
+        if queue.type == "quorum" and wanted.get("x-overflow") == "reject-publish-dlx":
+            self._warn_of_overflow(name)
         return queue.is_new
+
+    def _warn_of_overflow(self, name: str) -> None:
+        if name not in self._dropping_queues:
+            self._dropping_queues.add(name)
+            _log.warning(
+                "the quorum queue %r ignores x-overflow=reject-publish-dlx: when it is full, it confirms each send and "
+                "drops its oldest message, which only a dead-letter exchange can keep; use x-overflow=reject-publish",
+                name,
+            )
 
     def purge(self, name: str, *, spares_delayed: bool) -> Procedure[int]:
         if (queue := (yield from self._queues.describe(name))) is None:
@@ -80,7 +115,7 @@ class RabbitAdmin(QueueAdmin):
         try:
             while (queue := (yield from self._queues.describe(name))) is not None:
                 if (yield from self._delete_unused(name, queue)):
-                    self._close_cached_producers(name)
+                    self._close_cached_producers("queue", lambda address: queue_name(address) == name)
                     return True
             return False
         except JMSError as error:
@@ -102,11 +137,80 @@ class RabbitAdmin(QueueAdmin):
                 return (yield from self._queues.inspect_idle(name, queue, delete=True)) is not None
         return (yield from self._queues.delete_if_unused(name))
 
-    def _close_cached_producers(self, name: str) -> None:
-        """Have a template attach anew, and so declare the queue again. The next send would otherwise be released."""
+    def declare_exchange(self, exchange: RequestedExchange) -> Procedure[None]:
+        action = f"declare the exchange {exchange.name!r}"
+        for name, value in exchange.arguments.items():
+            # RabbitMQ would neither act on another argument, nor compare it with that of an existing exchange.
+            if name != _ALTERNATE:
+                text = f"cannot {action}: RabbitMQ ignores the argument {name!r}, and knows only {_ALTERNATE!r}"
+                raise UnsupportedFeatureError(text, scope="link")
+            if not isinstance(value, str):
+                raise TypeError(f"the argument {name!r} must be the name of an exchange, not {value!r}")
+        settings = {"type": exchange.type, "durable": True, "arguments": exchange.arguments}
+        try:
+            yield from self.client.request(action, "PUT", _exchange_address(exchange.name), settings)
+        except JMSError as error:
+            if _OTHER_SETTINGS.search(error.description or ""):
+                text = f"{error}; the existing exchange was left unchanged, so declare it as it is, or delete it first"
+                raise wrap_error(IllegalStateError, text, error, "link") from error
+            raise
+
+    def delete_exchange(self, name: str) -> Procedure[None]:
+        yield from self.client.request(f"delete the exchange {name!r}", "DELETE", _exchange_address(name))
+        self._close_cached_producers("exchange", lambda address: _exchange_name(address) == name)
+
+    def bind(self, binding: RequestedBinding) -> Procedure[None]:
+        queue = self._resolve_binding(binding)
+        # RabbitMQ would accept a longer key, but AMQP 0-9-1 cannot carry one.
+        if (size := len(binding.key.encode())) > MAX_NAME_BYTES:
+            raise ValueError(f"a binding key can have at most {MAX_NAME_BYTES} bytes, not {size}")
+        try:
+            yield from self._queues.bind(queue, binding.exchange, binding.key, binding.arguments, is_strict=True)
+        except JMSError as error:
+            if _MISSING_NODE.search(error.description or ""):
+                raise wrap_error(InvalidDestinationError, f"{error}; declare it first", error, "link") from error
+            raise
+
+    def unbind(self, binding: RequestedBinding) -> Procedure[None]:
+        queue = self._resolve_binding(binding)
+        # A binding's path has a hash of its arguments, which only the broker can compute.
+        for found in (yield from self._queues.list_bindings(queue, binding.exchange, binding.key)):
+            if _comparable(found["arguments"]) == _comparable(binding.arguments):
+                yield from self.client.request(f"unbind the queue {queue!r}", "DELETE", found["location"])
+
+    def _resolve_binding(self, binding: RequestedBinding) -> str:
+        """Check the names in a binding, and return the broker's name for its queue."""
+        queue = self.resolve(binding.queue)
+        check_name(queue, "queue")
+        check_name(binding.exchange, "exchange")
+        return queue
+
+    def _close_cached_producers(self, kind: str, is_deleted: Callable[[str | None], bool]) -> None:
+        """Have a template attach anew, and so declare the node or report it missing. A send would be released."""
         for session in self.connection.sessions:
             for producer in list(session.producers):
                 link = producer.link
-                if producer.is_cached and link is not None and queue_name(producer.address) == name:
-                    producer.fail(InvalidDestinationError(f"{producer.label}: the queue was deleted", scope="link"))
+                if producer.is_cached and link is not None and is_deleted(producer.address):
+                    producer.fail(InvalidDestinationError(f"{producer.label}: the {kind} was deleted", scope="link"))
                     link.detach(closed=True)
+
+
+def _exchange_address(name: str) -> str:
+    check_name(name, "exchange")
+    return "/exchanges/" + quote(name, safe="")
+
+
+def _exchange_name(address: str | None) -> str | None:
+    """Return the name of the exchange at an address, or None for any other address."""
+    match (address or "").split("/"):
+        case ["", "exchanges", name, *_]:
+            return unquote(name)
+    return None
+
+
+def _comparable(arguments: Mapping[str, object]) -> dict[str, object]:
+    """Return a form in which 1, 1.0 and True differ. Text becomes bytes, as which RabbitMQ shows long text."""
+    return {
+        name: (isinstance(value, bool), isinstance(value, float), value.encode() if isinstance(value, str) else value)
+        for name, value in arguments.items()
+    }

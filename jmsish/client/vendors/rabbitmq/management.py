@@ -21,7 +21,13 @@ from jmsish.codec.message.sections import PROPERTIES
 from jmsish.codec.termini import Source, Target
 from jmsish.engine.link import Link
 from jmsish.engine.session import EngineSession
-from jmsish.errors import InvalidDestinationError, JMSError, OperationTimeoutError, ResourceAllocationError
+from jmsish.errors import (
+    InvalidDestinationError,
+    JMSError,
+    OperationTimeoutError,
+    ResourceAllocationError,
+    UnsupportedFeatureError,
+)
 from jmsish.message.fields import AMQP_VALUE, SUBJECT
 from jmsish.types import Symbol
 
@@ -76,6 +82,8 @@ class ManagementClient(RequestClient):
         reason, error_class = str(response.body), JMSError
         if response.status == "403":  # A reserved name, or the limit on the number of queues.
             error_class = InvalidDestinationError if "reserved prefix" in reason else ResourceAllocationError
+        elif response.status == "501":  # Only the emulation answers this.
+            error_class = UnsupportedFeatureError
         raise error_class(f"cannot {action}: {reason}", scope="link", description=reason)
 
     def _exchange_with_retry(self, method: str, path: str, body: object) -> Procedure[Response]:

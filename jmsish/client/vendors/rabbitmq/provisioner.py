@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
@@ -22,12 +23,15 @@ from jmsish.errors import JMSError, OperationTimeoutError
 
 T = TypeVar("T")
 
+_log = logging.getLogger("jmsish.client")
+
 
 class RabbitProvisioner(Provisioner):
     """Declares queues and subscriptions if the option is set. Otherwise it names the option in errors."""
 
     queues: QueueManager
     declarer: Declarer | None = None
+    _has_warned_of_deletion = False
 
     def start(self) -> None:
         connection = self.connection
@@ -43,7 +47,21 @@ class RabbitProvisioner(Provisioner):
         self.queues.client.end(reason)
 
     def prepare_link(self, owner: LinkOwner) -> Procedure[None]:
+        if isinstance(owner, ClientConsumer):
+            self._warn_of_deletion()
         return declare(self.connection, partial(_provide_queue, owner, is_new=True), owner.session.reconnect_waiter)
+
+    def _warn_of_deletion(self) -> None:
+        """Warn once if ``max_redeliveries`` has an outcome with which other brokers would keep the message."""
+        options = self.connection.options
+        is_refused = options.redelivery_outcome in ("rejected", "modified_failed_undeliverable")
+        if options.max_redeliveries is not None and is_refused and not self._has_warned_of_deletion:
+            self._has_warned_of_deletion = True
+            _log.warning(
+                "RabbitMQ deletes a message that exceeds max_redeliveries=%d, unless its queue has a "
+                "dead-letter exchange",
+                options.max_redeliveries,
+            )
 
     def restore_link(self, owner: LinkOwner) -> Procedure[None]:
         if self.declarer is not None:

@@ -27,7 +27,7 @@ QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": -1}
 SINGLE_CONSUMER = "x-single-active-consumer"
 
 _PREFIX = "/queues/"
-_MAX_NAME_BYTES = 255
+MAX_NAME_BYTES = 255
 _LOOKUP_ATTEMPTS, _IDLE_ATTEMPTS, _START_ATTEMPTS = 3, 15, 30
 _PAUSE_SECONDS = 0.02
 
@@ -37,7 +37,7 @@ class QueueUnavailable(JMSError):
 
 
 class InvalidQueueName(InvalidDestinationError, UnsupportedFeatureError):
-    """No queue can ever have this name. Its second base class tells a worker that waiting would not help."""
+    """No queue or exchange can have this name. Its second base class tells a worker that waiting would not help."""
 
 
 class QueueDescription(NamedTuple):
@@ -56,6 +56,16 @@ class QueueDescription(NamedTuple):
 
 UNDESCRIBED = QueueDescription("", {}, 0, 0)
 """Stands for a queue that exists, but that the broker does not describe now, or not to this user."""
+
+
+def check_name(name: str, kind: str) -> None:
+    """Raise unless a queue or an exchange, as `kind` says, can have this name."""
+    if len(name.encode()) > MAX_NAME_BYTES or name in (".", "..") or "\n" in name or "\r" in name:
+        raise InvalidQueueName(
+            f"invalid {kind} name {name[:300]!r}: RabbitMQ allows one line of up to {MAX_NAME_BYTES} bytes, "
+            "other than '.' and '..'",
+            scope="link",
+        )
 
 
 def queue_address(name: str) -> str:
@@ -89,12 +99,7 @@ class QueueManager:
 
     def describe(self, name: str, *, waits: bool = True) -> Procedure[QueueDescription | None]:
         """Return the broker's description of a queue, or None if it is missing."""
-        if len(name.encode()) > _MAX_NAME_BYTES or name in (".", "..") or "\n" in name or "\r" in name:
-            raise InvalidQueueName(
-                f"invalid queue name {name[:300]!r}: RabbitMQ allows one line of up to {_MAX_NAME_BYTES} bytes, "
-                "other than '.' and '..'",
-                scope="link",
-            )
+        check_name(name, "queue")
         action, path = f"look up the queue {name!r}", queue_address(name)
         for attempt in range(_LOOKUP_ATTEMPTS):  # A queue is also unavailable while it is being deleted.
             yield from self._pause(attempt)
@@ -123,9 +128,7 @@ class QueueManager:
         info = yield from self.find(name)
         if was_missing := info is None:
             queue, query = {"durable": True, "arguments": arguments}, "?strict" * is_strict  # RabbitMQ ignores a query.
-            status, body = yield from self._put(name, queue, ("409", "501"), waits, query)
-            if status == "501":  # Only the emulation answers this.
-                raise UnsupportedFeatureError(f"cannot declare the queue {name!r}: {body}", scope="link")
+            status, body = yield from self._put(name, queue, ("409",), waits, query)
             if status == "201":
                 return _read_info(body)._replace(is_new=True)
             info = yield from self.find(name)  # Another client was faster.
@@ -148,15 +151,19 @@ class QueueManager:
         action = f"declare the queue {name!r}"
         return self.client.request(action, "PUT", queue_address(name) + query, queue, tolerated, waits=waits)
 
-    def bind(self, name: str, exchange: str, key: str) -> Procedure[None]:
-        binding = {"source": exchange, "destination_queue": name, "binding_key": key, "arguments": {}}
-        yield from self.client.request(f"bind the queue {name!r} to {key!r}", "POST", "/bindings", binding)
+    def bind(
+        self, name: str, exchange: str, key: str, arguments: Mapping[str, Any] | None = None, *, is_strict: bool = False
+    ) -> Procedure[None]:
+        """Add a binding. With `is_strict`, the emulation checks the arguments and the user's permission."""
+        binding = {"source": exchange, "destination_queue": name, "binding_key": key, "arguments": arguments or {}}
+        path = "/bindings" + "?strict" * is_strict
+        yield from self.client.request(f"bind the queue {name!r} to {key!r}", "POST", path, binding)
 
-    def is_bound(self, name: str, exchange: str, key: str, *, waits: bool) -> Procedure[bool]:
-        """Return whether a binding exists. From 4.2.9 and 4.3.3, this needs the permissions to create it (untested)."""
+    def list_bindings(self, name: str, exchange: str, key: str, *, waits: bool = True) -> Procedure[list[Any]]:
+        """Return the bindings with a key. From 4.2.9 and 4.3.3, this needs the permissions to create one (untested)."""
         path = "/bindings?" + urlencode({"src": exchange, "dstq": name, "key": key}, quote_via=quote)
         response = yield from self.client.request(f"check the binding of the queue {name!r}", "GET", path, waits=waits)
-        return bool(response.body)
+        return list(response.body)
 
     def purge(self, name: str) -> Procedure[int | None]:
         """Remove the messages that no consumer holds. Return their number, or None if the queue is missing."""

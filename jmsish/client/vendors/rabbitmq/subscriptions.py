@@ -87,7 +87,7 @@ class BoundQueues:
         if name in self._hidden_bindings:
             return False
         try:
-            return not (yield from self._queues.is_bound(name, *_split_topic(address), waits=waits))
+            return not (yield from self._queues.list_bindings(name, *_split_topic(address), waits=waits))
         except JMSSecurityError as error:
             self._hidden_bindings.add(name)
             _log.warning("%s; if the binding is missing or gets removed, the subscription silently gets nothing", error)
