@@ -137,6 +137,7 @@ class ListenerFacts(NamedTuple):
     name: str | None = None
     concurrency: int = 1
     """How many calls of the handler may run at once."""
+    time_limit: float | None = None
 
 
 class Outcome(NamedTuple):
@@ -186,7 +187,7 @@ _NO_LISTENER = ListenerFacts()
 # The slots of a ListenerContext that are not pickled.
 _RUNTIME_SLOTS = (
     "_assigned_failed", "_assigned_messages", "_failed_by_index", "_listener", "_message_list", "_offset", "_outcome",
-    "_savepoint", "_variables", "_waiting_since", "_waits_for_pool",
+    "_savepoint", "_silence_advice", "_variables", "_waiting_since", "_waits_for_pool",
 )  # fmt: skip
 
 current_context: ContextVar[ListenerContext | None] = ContextVar("jmsish_listener_context", default=None)
@@ -222,11 +223,12 @@ class ListenerContext:
         self._failed_by_index: dict[int, Exception] = {}
         self._listener = _NO_LISTENER
         self._variables: Context | None = None  # as the innermost code left them
-        # The inbox sets the next four attributes.
+        # The inbox sets the next five attributes.
         self._outcome: Outcome | None = None
         self._savepoint: Callable[[Callable[[], Any]], Any] | None = None  # makes a call, and undoes it if it raises
         self._waiting_since: float | None = None  # while the database is awaited, the time limit does not run
         self._waits_for_pool = False
+        self._silence_advice: tuple[str, ...] = ()
         self.attempt = attempt
         self.sent: list[OutgoingMessage] = []
         self.state: dict[str, Any] = {}
@@ -379,7 +381,8 @@ class ListenerContext:
 
     def _begin_wait(self) -> None:
         """Stop the clock of the time limit, because the inbox waits for the database."""
-        self._waiting_since = monotonic()
+        if self._waiting_since is None:
+            self._waiting_since = monotonic()
 
     def _end_wait(self) -> None:
         if self._waiting_since is not None and self.deadline is not None:
@@ -390,7 +393,13 @@ class ListenerContext:
         """Say what the inbox has been waiting for, once that has taken ``seconds``."""
         if self._waits_for_pool:
             return f"no connection in the database pool has been free for {seconds:g} s: enlarge the pool"
-        return f"the database has not responded for {seconds:g} s"
+        return "; ".join((f"the database has not responded for {seconds:g} s", *self._silence_advice))
+
+    def _measure_commit(self, now: float) -> float:
+        """Return the seconds for which the inbox has been waiting to commit or roll back, or 0."""
+        since = self._waiting_since
+        is_past_claim = self._savepoint is not None or self._outcome is not None
+        return now - since if since is not None and is_past_claim else 0.0
 
     def _is_overdue(self, now: float) -> bool:
         return self._waiting_since is None and self._deadline is not None and now > self._deadline

@@ -80,7 +80,7 @@ class WorkerHealth:
     problem: str | None
     """The reason why the worker is unhealthy, or None."""
     alive: bool = True
-    """False if an error has stopped the worker, or while a handler runs beyond its ``time_limit``."""
+    """False if an error has stopped the worker, or while a handler or its commit is overdue: see ``time_limit``."""
     retried: int = 0
     """Number of failed attempts that were followed by a retry."""
     paused: int = 0

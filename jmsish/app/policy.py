@@ -88,6 +88,10 @@ class ConnectionDropped(DependencyDown):
     """A handler lost its connection to a database that may well be up."""
 
 
+class ClaimHeld(DependencyDown):
+    """Another transaction holds the message's inbox claim. That may be a lost machine's, which can last for hours."""
+
+
 class CommitLost(DependencyDown):
     """A test harness has made the inbox lose its database's commit."""
 
@@ -248,6 +252,10 @@ class RetryPolicy:
         cause, error, retry_after = failure
         if isinstance(error, CommitLost):  # a test's fault takes no time, and brings a message nearer to no limit
             return Decision(Action.PAUSE, error)
+        # Only the end of the other transaction shows whether the message has been handled, so no limit applies.
+        if isinstance(error, ClaimHeld):
+            progress.paused_at = None
+            return Decision(Action.PAUSE, error, self._next_pause(progress))
         progress.drops = progress.drops + 1 if cause is Cause.DROPPED else 0
         is_free_drop = 0 < progress.drops <= _FREE_DROPS
         if cause is Cause.UNAVAILABLE or is_free_drop:

@@ -20,6 +20,8 @@ from jmsish.destination import Destination
 
 _log = logging.getLogger("jmsish.app")
 
+_MAX_COMMIT_TIMEOUTS = 10
+
 
 @dataclass(slots=True)
 class Call:
@@ -85,7 +87,17 @@ class Reporter:
             problem = f"{call.job.listener.name} has exceeded its time_limit on {call.job}"
         elif (silence := self._find_silence(call, now)) is not None:
             problem = f"{_describe_pause(call.job)}: {summarize_error(silence)}"
+            is_overdue = self._is_commit_overdue(call, now)
         return UnitState(self._counters, jobs, call.job, now - call.started, problem, is_overdue)
+
+    def _is_commit_overdue(self, call: Call, now: float) -> bool:
+        """Return whether to ask for a restart. Nothing is interrupted, so the commit can still succeed.
+
+        A wait for a claim never counts: a restart would not end it, and would cost the message a delivery.
+        """
+        if (time_limit := call.job.listener.settings.time_limit) is None:
+            return False
+        return call.context._measure_commit(now) > max(time_limit, _MAX_COMMIT_TIMEOUTS * self._timeout)
 
     def _find_silence(self, call: Call, now: float) -> TimeoutError | None:
         """Return an error if the inbox has waited for the database for longer than the worker's timeout."""

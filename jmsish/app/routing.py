@@ -229,6 +229,7 @@ def create_dispatchers(registrations: Iterable[Registration], worker: ListenerFa
         facts = worker._replace(
             name=name,
             type=settings.type,
+            time_limit=settings.time_limit,
             selector=source.selector,
             shares_consumer=source in typed,
             retry_queue=retry_queue,

@@ -23,8 +23,9 @@ import secrets
 from contextlib import suppress
 
 from jmsish.app.policy import summarize_error
+from jmsish.contrib.claim_limits import NO_LIMITS, ClaimLimits
 from jmsish.contrib.connection_settings import POSTGRESQL_SETTINGS, Settings, parse_postgresql_settings
-from jmsish.contrib.database_errors import is_denied_by_mysql
+from jmsish.contrib.database_errors import is_denied
 from jmsish.contrib.sql import SQL, quote_table
 from jmsish.errors import DeadLetter, IllegalStateError
 
@@ -33,6 +34,10 @@ _TOKENS = range(2**62, 2**62 + 2**61)
 _MAX_ADDITION = 2**20  # milliseconds
 
 _INSERT = "INSERT INTO {table} ({key}, expires_at) VALUES (:key, :token)"
+_INSERT_ON_POSTGRESQL = (
+    "INSERT INTO {table} ({key}, expires_at) SELECT CAST(:key AS text), CAST(:token AS bigint){condition} "
+    f"RETURNING {{reset}}, txid_current(), {POSTGRESQL_SETTINGS}"
+)
 _READ = "SELECT expires_at FROM {table} WHERE {key} = :key"
 _DELETE = "DELETE FROM {table} WHERE {key} = :key AND expires_at = :token"
 _CONFIRM = "UPDATE {table} SET expires_at = :expires_at WHERE {key} = :key AND expires_at = :token"
@@ -93,11 +98,11 @@ class Claim:
         """Use the form for a user who may not update records. Call this before ``insert``."""
         self._token = self._expires_at + secrets.randbelow(_MAX_ADDITION)
 
-    def insert(self, sql: SQL) -> None:
+    def insert(self, sql: SQL, limits: ClaimLimits = NO_LIMITS) -> None:
         """Insert the claim. This waits for a concurrent copy, and violates the primary key if that copy commits."""
         if sql.vendor == "postgresql":
-            statement = format_statement(sql, f"{_INSERT} RETURNING txid_current(), {POSTGRESQL_SETTINGS}")
-            ((self._transaction, *settings),) = sql.query(statement, key=self.key, token=self._token)
+            statement = format_statement(sql, _INSERT_ON_POSTGRESQL, condition=limits.condition, reset=limits.reset)
+            ((_, self._transaction, *settings),) = sql.query(statement, key=self.key, token=self._token)
             self.settings = parse_postgresql_settings(settings)
         else:
             sql.execute(format_statement(sql, _INSERT), key=self.key, token=self._token)
@@ -173,7 +178,7 @@ def may_update(sql: SQL) -> bool:
     try:
         sql.execute(format_statement(sql, _UPDATE_NOTHING))
     except Exception as error:
-        if not is_denied_by_mysql(error):
+        if not is_denied(error):
             raise
         return False
     return True

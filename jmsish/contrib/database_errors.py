@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Iterator
 
@@ -12,11 +13,13 @@ from jmsish.errors import DeadLetter
 # PostgreSQL's SQLSTATE codes, and the error numbers of MySQL and MariaDB.
 _CONFLICTS = ("40001", "40P01", 1020, 1213, 3101)
 _REFUSALS = ("25006", 1047, 1792, 1836)  # 1047 is from a Galera node that is not ready
+_LOCK_TIMEOUTS = ("55P03", 1205)
+_STATEMENT_TIMEOUTS = ("57014", 1969, 3024)
 _OPTION_PREVENTS_STATEMENT = 1290  # the text names the option, which may also be secure_file_priv
 _READ_ONLY_OPTION = re.compile("read[-_]only")
-_MYSQL_DENIALS = (1142, 1143)  # for a table, and for a column
+_DENIALS = ("42501", 1142, 1143, 1227)  # MySQL has one each for a table, a column and the server
 # A table is missing or forbidden, or PostgreSQL's transaction is read-only.
-_OUT_OF_REACH = ("42P01", "42501", "25006", 1146, *_MYSQL_DENIALS)
+_OUT_OF_REACH = ("42P01", "42501", "25006", 1142, 1143, 1146)
 _MYSQL_DRIVERS = ("MySQLdb", "pymysql", "asyncmy", "mysql", "mariadb")
 
 
@@ -46,9 +49,22 @@ def find_refusal(error: BaseException) -> BaseException | None:
     return None
 
 
-def is_denied_by_mysql(error: BaseException) -> bool:
+def is_lock_timeout(error: BaseException) -> bool:
+    """Return whether the database has given up waiting for another transaction's lock."""
+    return any(_read_code(cause) in _LOCK_TIMEOUTS or _is_sqlite_busy(cause) for cause in iterate_causes(error))
+
+
+def is_timeout(error: BaseException) -> bool:
+    """Return whether the server, the driver or the worker has ended a statement that took too long, for any reason."""
+    return any(
+        isinstance(cause, (TimeoutError, asyncio.TimeoutError)) or _read_code(cause) in _STATEMENT_TIMEOUTS
+        for cause in iterate_causes(error)
+    )
+
+
+def is_denied(error: BaseException) -> bool:
     """Return whether a statement has failed because the user lacks a privilege."""
-    return any(_read_code(cause) in _MYSQL_DENIALS for cause in iterate_causes(error))
+    return any(_read_code(cause) in _DENIALS for cause in iterate_causes(error))
 
 
 def is_table_out_of_reach(error: BaseException) -> bool:
@@ -63,6 +79,11 @@ def iterate_causes(error: BaseException | None) -> Iterator[BaseException]:
         seen.add(id(error))
         yield error
         error = error.__cause__ or error.__context__
+
+
+def _is_sqlite_busy(error: BaseException) -> bool:
+    # The error has its code only from Python 3.11.
+    return type(error).__module__ == "sqlite3" and str(error) == "database is locked"
 
 
 def _read_code(error: BaseException) -> object:

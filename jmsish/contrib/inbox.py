@@ -28,6 +28,9 @@ from jmsish.app.log_fields import create_log_fields
 from jmsish.app.middleware import InboxMiddleware
 from jmsish.app.policy import DependencyDown
 from jmsish.contrib.claim import Claim, PartlyCommitted, may_update
+from jmsish.contrib.claim_limits import ServerLimits, read_server_limits
+from jmsish.contrib.claim_wait import ClaimWait
+from jmsish.contrib.keepalives import ClientKeepalives
 from jmsish.contrib.list_claim import ListClaim
 from jmsish.contrib.rows import create_row
 from jmsish.contrib.sql import SQL, find_table_without_transactions
@@ -71,6 +74,8 @@ class Inbox(InboxMiddleware):
         self._key: Callable[[Message], str | int | UUID | None] | None = None
         self._check_tables_at = float("-inf")
         self._may_update = True
+        self._server_limits = ServerLimits()
+        self._keepalives = ClientKeepalives()
         self._warnings: set[str] = set()
         self._selectors: dict[object, str | None] = {}
         self._switching_listeners: set[object] = set()
@@ -175,6 +180,15 @@ class Inbox(InboxMiddleware):
     def _is_table_check_due(self) -> bool:
         return monotonic() >= self._check_tables_at
 
+    def _prepare_connection(self, attempt: Attempt, sql: SQL, driver: object) -> None:
+        """Arrange that neither a lost database nor a lost worker keeps the other side waiting for long."""
+        attempt.context._waits_for_pool = False
+        if sql.vendor != "sqlite":
+            attempt.context._silence_advice = (self._keepalives.prepare(driver),)
+        if self._is_table_check_due:
+            self._server_limits = read_server_limits(sql)
+        attempt.wait.limits = self._server_limits.create_claim_limits(attempt.context._listener)
+
     def _check_tables(self, sql: SQL, state: State) -> None:
         """Raise unless the tables can hold a claim, and warn if no relay is running. This is due once a minute."""
         state.check_format()
@@ -203,6 +217,7 @@ class Attempt:
 
     Attributes:
         claim: The inbox record.
+        wait: The wait for a concurrent copy's claim.
         access: Runs the inbox's later statements. It exists once the claim has been inserted.
         earlier_key: The key under which an earlier release would have recorded the message, if that differs.
         warn_once: Logs a warning, unless the inbox has logged the same text before.
@@ -219,6 +234,7 @@ class Attempt:
         switching_listeners: set[object],
     ) -> None:
         self.claim = claim
+        self.wait = ClaimWait(context)
         self.warn_once = warn_once
         self.has_begun_handler = False
         self.earlier_key = earlier_key
@@ -242,10 +258,23 @@ class Attempt:
         self.context.state.pop(_IN_USE, None)
 
     def insert_claim(self, sql: SQL) -> None:
-        self.claim.insert(sql)
+        with self.wait.limit(sql):
+            self.claim.insert(sql, self.wait.limits)
         self.access = TableAccess(sql, self.claim)
         if self._expects_switch:
             self.access.expect_switch(may_be_read_only=True)
+
+    def resolve_conflict(self, sql: SQL, error: BaseException) -> bool:
+        with self.wait.limit(sql):
+            return self.claim.resolve_conflict(sql, error)
+
+    def raise_if_claim_is_held(self, error: BaseException) -> None:
+        """Pause without a limit if another transaction has caused a timeout. Call this after ``wait.find_holders``."""
+        if (held := self.wait.judge(error)) is not None:
+            advice = f"{held}. A slow handler needs no action. {self.wait.cure}"
+            self._log(logging.WARNING, "message %s from %s waits: " + advice.replace("%", "%%"), self.context._message)
+            # The worker would report a cause in place of this error.
+            raise held from None
 
     def raise_if_switch_was_missed(self, error: BaseException) -> None:
         """Have a failed attempt repeated for free, once, if it might have worked had the inbox expected a switch."""

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
 from jmsish.contrib.claim import Claim, PartlyCommitted, delete_claim, format_statement, is_claim, read_expiry
+from jmsish.contrib.claim_limits import NO_LIMITS, ClaimLimits
 from jmsish.contrib.connection_settings import POSTGRESQL_SETTINGS, Settings, parse_postgresql_settings
 from jmsish.contrib.database_errors import find_conflict
 from jmsish.contrib.sql import SQL, OneOff
@@ -25,13 +26,18 @@ _POSTGRESQL_KEYS = "string_to_array(CAST(:keys AS text), ',')"
 _INSERT_ON_POSTGRESQL = (
     f"INSERT INTO {{table}} AS existing ({{key}}, expires_at) SELECT unnest({_POSTGRESQL_KEYS}), CAST(:value AS bigint)"
 )
-_CLAIM_NEW_ON_POSTGRESQL = f"WITH claimed AS ({_INSERT_ON_POSTGRESQL}) SELECT '', txid_current(), {POSTGRESQL_SETTINGS}"
+# The count makes the reset wait for the last row.
+_CLAIM_COLUMNS = f"(SELECT concat(count(*), {{reset}}) FROM claimed), txid_current(), {POSTGRESQL_SETTINGS}"
+_CLAIM_NEW_ON_POSTGRESQL = (
+    f"WITH claimed AS ({_INSERT_ON_POSTGRESQL}{{condition}} RETURNING 1) SELECT '', {_CLAIM_COLUMNS}"
+)
 # DO NOTHING would not tell a record from a committed claim. A read would, but at SERIALIZABLE it makes unrelated
 # handlers conflict. The update changes nothing, and returns the existing row.
 _CLAIM_ON_POSTGRESQL = (
-    f"WITH claimed AS ({_INSERT_ON_POSTGRESQL} ON CONFLICT ({{key}}) DO UPDATE SET expires_at = existing.expires_at "
+    f"WITH claimed AS ({_INSERT_ON_POSTGRESQL}{{condition}} "
+    "ON CONFLICT ({key}) DO UPDATE SET expires_at = existing.expires_at "
     "RETURNING {key}, expires_at) SELECT (SELECT string_agg(concat({key}, '=', expires_at), ' ') FROM claimed "
-    f"WHERE expires_at <> CAST(:value AS bigint)), txid_current(), {POSTGRESQL_SETTINGS}"
+    f"WHERE expires_at <> CAST(:value AS bigint)), {_CLAIM_COLUMNS}"
 )
 _CONFIRM_ON_POSTGRESQL = (
     f"WITH confirmed AS ({_INSERT_ON_POSTGRESQL} WHERE txid_current() = :transaction "
@@ -66,7 +72,7 @@ class ListClaim(Claim):
         self._committed_claims: dict[str, int] = {}
         self._conflicts = 0
 
-    def insert(self, sql: SQL) -> None:
+    def insert(self, sql: SQL, limits: ClaimLimits = NO_LIMITS) -> None:
         """Insert the claims, and leave out the keys that have a record.
 
         Raises:
@@ -74,7 +80,7 @@ class ListClaim(Claim):
         """
         self.key = min(self.keys)
         try:
-            self._leave_out(self._insert(sql, sorted(self.keys)))
+            self._leave_out(self._insert(sql, sorted(self.keys), limits))
         except Exception as error:
             # Above READ COMMITTED, PostgreSQL fails a statement that has waited for a concurrent copy.
             if find_conflict(error) is None or self._conflicts == _MAX_CONFLICTS:
@@ -85,12 +91,13 @@ class ListClaim(Claim):
             raise ClaimAgain
         self.key = min(self.keys)
 
-    def _insert(self, sql: SQL, keys: list[str]) -> dict[str, int]:
+    def _insert(self, sql: SQL, keys: list[str], limits: ClaimLimits) -> dict[str, int]:
         """Return the ``expires_at`` of the rows that exist already, unless those violate the primary key."""
         if sql.vendor == "postgresql":
             statement = _CLAIM_ON_POSTGRESQL if is_claim(self._token) else _CLAIM_NEW_ON_POSTGRESQL
-            rows = sql.query(format_statement(sql, statement), keys=",".join(keys), value=self._token)
-            ((existing, self._transaction, *settings),) = rows
+            statement = format_statement(sql, statement, condition=limits.condition, reset=limits.reset)
+            rows = sql.query(statement, keys=",".join(keys), value=self._token)
+            ((existing, _, self._transaction, *settings),) = rows
             self.settings = parse_postgresql_settings(settings)
             return {key: int(value) for key, value in (each.split("=") for each in (existing or "").split())}
         if sql.vendor == "sqlite":

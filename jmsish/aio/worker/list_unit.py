@@ -11,7 +11,7 @@ from jmsish.aio.worker.unit import Unit
 from jmsish.app.dead_letters import read_retry
 from jmsish.app.job import Job
 from jmsish.app.lists import ListPlan, Part, may_join_list
-from jmsish.app.policy import Cause
+from jmsish.app.policy import Cause, ClaimHeld
 from jmsish.app.uncounted import UncountedMessages
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
@@ -245,7 +245,8 @@ class ListUnit(Unit):
         failure = first.failure
         assert failure is not None
         # With a ``max_pause`` of 0, the policy would dead-letter the first message, which may be innocent.
-        if failure.cause is Cause.UNAVAILABLE and first.listener.policy.max_pause != 0:
+        may_pause = first.listener.policy.max_pause != 0 or isinstance(error, ClaimHeld)
+        if failure.cause is Cause.UNAVAILABLE and may_pause:
             # Begin the pause anew, so that only a call of the message's own can end in a dead letter at ``max_pause``.
             first.progress.paused_at = None
             first.progress.pauses = 0

@@ -11,7 +11,7 @@ from django.db import IntegrityError, OperationalError, connections, transaction
 
 from jmsish.app.context import ListenerContext
 from jmsish.contrib.claim import PartlyCommitted, has_record, transaction_ended
-from jmsish.contrib.database_errors import database_down
+from jmsish.contrib.database_errors import database_down, is_lock_timeout
 from jmsish.contrib.django.conf import read_settings
 from jmsish.contrib.django.connections import call_with_blame, discard_connection
 from jmsish.contrib.django.sql import ConnectionSQL
@@ -69,7 +69,7 @@ class ModelInbox(Inbox):
                     (key,) = earlier.args
                     break
                 except _Conflict as conflict:
-                    if attempt.claim.resolve_conflict(ConnectionSQL(connections[database]), *conflict.args):
+                    if attempt.resolve_conflict(ConnectionSQL(connections[database]), *conflict.args):
                         key = attempt.claim.key
                         break
             # Outer middleware may have an open transaction, which the record could be part of.
@@ -78,7 +78,11 @@ class ModelInbox(Inbox):
         except Exception as error:
             if attempt.has_begun_handler or isinstance(error, PartlyCommitted):
                 raise
-            discard_connection(connections[database])  # it may lead to a standby, and the next one to the primary
+            if not is_lock_timeout(error):
+                discard_connection(connections[database])  # it may lead to a standby, and the next one to the primary
+            if attempt.wait.has_timed_out(error):
+                attempt.wait.find_holders(ConnectionSQL(connections[database]))
+                attempt.raise_if_claim_is_held(error)
             raise database_down(error) from error  # a missing table, for example: no message can have caused it
 
     def _connect(self, database: str, attempt: Attempt) -> None:
@@ -89,9 +93,11 @@ class ModelInbox(Inbox):
             counts = pool.get_stats()
             attempt.context._waits_for_pool = not counts["pool_available"] and counts["pool_size"] >= pool.max_size
         connection.ensure_connection()
-        attempt.context._waits_for_pool = False
+        sql = ConnectionSQL(connection)
+        self._prepare_connection(attempt, sql, connection.connection)
         if self._is_table_check_due:  # outside the transaction, in which reading the lease could lock it
-            self._check_tables(ConnectionSQL(connection), select_state(database) or State())
+            with attempt.wait.limit(sql):
+                self._check_tables(sql, select_state(database) or State())
         if not self._may_update:
             attempt.claim.avoid_update()
 

@@ -24,6 +24,7 @@ from jmsish.contrib.database_errors import (
     database_down,
     find_conflict,
     find_refusal,
+    is_lock_timeout,
     iterate_causes,
 )
 from jmsish.contrib.inbox import Attempt, Inbox
@@ -38,6 +39,8 @@ from jmsish.drivers.client.aio_timeouts import wait_for
 
 if TYPE_CHECKING:
     from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine
+
+_FIND_HOLDERS_SECONDS = 5.0
 
 
 class _BaseInbox(Inbox):
@@ -58,12 +61,13 @@ class _BaseInbox(Inbox):
 
     def _claim(self, connection: Connection, attempt: Attempt) -> bool:
         """Begin the transaction with the claim. Return False if the message is a repeat."""
-        attempt.context._waits_for_pool = False
         sql = ConnectionSQL(connection)
         try:
-            self._check_transactions(connection, sql)
+            self._prepare_connection(attempt, sql, connection.connection.driver_connection)
+            self._check_transactions(connection, sql, attempt)
             if self._is_table_check_due:
-                self._check_tables(sql, select_state(connection) or State())
+                with attempt.wait.limit(sql):
+                    self._check_tables(sql, select_state(connection) or State())
                 if sql.vendor != "postgresql":  # where reading the lease can lock it, which would stop the relay
                     connection.commit()
             if not self._may_update:
@@ -75,15 +79,21 @@ class _BaseInbox(Inbox):
         except PartlyCommitted:
             raise
         except Exception as error:  # a missing table, for example: no message can have caused it
-            if sql.vendor != "sqlite":  # whose database may live in the connection
+            # SQLite's database may live in the connection.
+            if sql.vendor != "sqlite" and not is_lock_timeout(error):
                 connection.invalidate()  # it may lead to a standby, and the next one to the primary
             raise database_down(error) from error
 
-    def _check_transactions(self, connection: Connection, sql: SQL) -> None:
+    def _check_transactions(self, connection: Connection, sql: SQL, attempt: Attempt) -> None:
         """Raise unless a transaction is open. Autocommit can be set in many places, and undone by a ``BEGIN``."""
         checked = connection.info.setdefault("jmsish.has_transactions", set())
         if id(self._sync_engine) not in checked:  # engines with other options can share the pool
-            if not (_undoes_insert(connection, sql) if sql.vendor == "sqlite" else _keeps_savepoint(connection)):
+            if sql.vendor == "sqlite":
+                with attempt.wait.limit(sql):
+                    has_transactions = _undoes_insert(connection, sql)
+            else:
+                has_transactions = _keeps_savepoint(connection)
+            if not has_transactions:
                 raise ValueError("the inbox needs transactions: give the Outbox an engine without AUTOCOMMIT")
             checked.add(id(self._sync_engine))
 
@@ -117,8 +127,14 @@ class EngineInbox(_BaseInbox):
                     connection.close()
 
     def _handle(self, connection: Connection, attempt: Attempt, call_next: Callable[[], object]) -> object:
-        if not self._claim(connection, attempt):
-            return None
+        try:
+            if not self._claim(connection, attempt):
+                return None
+        except DependencyDown as error:
+            if attempt.wait.has_timed_out(error):
+                _find_holders(connection, attempt)
+                attempt.raise_if_claim_is_held(error)
+            raise
         session = attempt.context.state["db"] = self._create_session(Session, connection)
         control = HandlerSession(session, connection, attempt)
 
@@ -185,6 +201,14 @@ class AsyncEngineInbox(_BaseInbox):
             raise database_down(error) from error
         return await connection.run_sync(self._claim, attempt)
 
+    async def _claim_in_time(self, connection: AsyncConnection, attempt: Attempt) -> bool:
+        timeout = attempt.context._listener.timeout
+        try:
+            return await wait_for(self._connect_and_claim(connection, attempt), timeout)
+        except asyncio.TimeoutError:
+            silence = TimeoutError(attempt.context._describe_wait(timeout or 0))
+            raise database_down(silence) from silence
+
     async def _handle(
         self, connection: AsyncConnection, attempt: Attempt, call_next: Callable[[], Awaitable[object]]
     ) -> object:
@@ -192,11 +216,14 @@ class AsyncEngineInbox(_BaseInbox):
 
         context, timeout = attempt.context, attempt.context._listener.timeout
         try:
-            if not await wait_for(self._connect_and_claim(connection, attempt), timeout):
+            if not await self._claim_in_time(connection, attempt):
                 return None
-        except asyncio.TimeoutError:
-            silence = TimeoutError(context._describe_wait(timeout or 0))
-            raise database_down(silence) from silence
+        except DependencyDown as error:
+            if connection.sync_connection is not None and attempt.wait.has_timed_out(error):
+                with suppress(asyncio.TimeoutError):
+                    await wait_for(connection.run_sync(_find_holders, attempt), _FIND_HOLDERS_SECONDS)
+                attempt.raise_if_claim_is_held(error)
+            raise
         assert connection.sync_connection is not None
         session = context.state["db"] = self._create_session(AsyncSession, connection)
         control = HandlerSession(session, connection.sync_connection, attempt)
@@ -244,10 +271,17 @@ def _insert_claim(connection: Connection, sql: SQL, attempt: Attempt) -> str | N
             break
         except (IntegrityError, ClaimAgain) as error:
             connection.rollback()
-            if attempt.claim.resolve_conflict(sql, error):
+            if attempt.resolve_conflict(sql, error):
                 return attempt.claim.key
             connection.commit()
     return attempt.earlier_key if attempt.earlier_key and has_record(sql, attempt.earlier_key) else None
+
+
+def _find_holders(connection: Connection, attempt: Attempt) -> None:
+    """Look for the transaction that has made the claim time out. A lost connection is replaced."""
+    with suppress(Exception):
+        connection.rollback()
+    attempt.wait.find_holders(ConnectionSQL(connection))
 
 
 def _withdraw_claim(connection: Connection, attempt: Attempt) -> bool:

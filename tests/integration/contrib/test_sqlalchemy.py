@@ -21,11 +21,17 @@ from jmsish.contrib import decode_row, rows
 from jmsish.contrib.sqlalchemy import Outbox, metadata
 from tests.support.app import take, take_bodies, wait_for
 from tests.support.outbox.projects import SQLAlchemyProject
+from tests.support.scenarios.outbox.held_claim_scenarios import HeldClaimScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import InboxScenarios, create_billing, publish, run_until
 from tests.support.scenarios.outbox.relay_scenarios import RelayScenarios
 
 
 class TestRelay(RelayScenarios):
+    pass
+
+
+@pytest.mark.slow
+class TestHeldClaims(HeldClaimScenarios):
     pass
 
 

@@ -1,9 +1,5 @@
 """The relay with a real PostgreSQL replica, and behind PgBouncer."""
 
-import os
-import shutil
-import socket
-import subprocess
 from contextlib import closing
 
 import pytest
@@ -11,9 +7,8 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from jmsish.contrib.sqlalchemy import Outbox
-from tests.interop import fetch
-from tests.interop.brokers.base import free_port
 from tests.interop.outbox.failover import ReplicatedPostgreSQL
+from tests.interop.outbox.pgbouncer import run_pgbouncer
 from tests.support.app import take_bodies, wait_for
 from tests.support.outbox.projects import SQLAlchemyProject
 
@@ -70,25 +65,8 @@ def test_relay_leaves_a_read_only_standby(cluster, url, broker):
 @pytest.fixture
 def pooler_port(postgres):
     """The port of a PgBouncer in transaction mode, whose clients share two connections."""
-    program, port = shutil.which("pgbouncer", path="/usr/sbin") or fetch.program("pgbouncer", "this test"), free_port()
-    (postgres.folder / "users").write_text('"postgres" ""\n')
-    (postgres.folder / "pgbouncer.ini").write_text(
-        f"[databases]\n* = host=127.0.0.1 port={postgres.port}\n"
-        f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = trust\n"
-        "auth_file = users\npool_mode = transaction\ndefault_pool_size = 2\nserver_round_robin = 1\n"
-    )
-    user = {"user": "postgres"} if os.geteuid() == 0 else {}
-    with subprocess.Popen([program, "-q", "pgbouncer.ini"], cwd=postgres.folder, **user) as process:
-        try:
-            wait_for(lambda: is_listening(port))
-            yield port
-        finally:
-            process.kill()
-
-
-def is_listening(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+    with run_pgbouncer(postgres, default_pool_size=2, server_round_robin=1) as port:
+        yield port
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,13 @@ from tests.interop.outbox.mysql import MariaDB, MySQL
 from tests.support.app import take_bodies, wait_for
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject, run_django_cases
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
+from tests.support.scenarios.outbox.held_claim_scenarios import (
+    HeldClaimScenarios,
+    create_worker,
+    insert_record,
+    publish_orders,
+    read_reports,
+)
 from tests.support.scenarios.outbox.inbox_list_scenarios import MySQLListScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import MySQLInboxScenarios
 from tests.support.scenarios.outbox.server_scenarios import MySQLRelayScenarios
@@ -100,6 +107,24 @@ class TestLists(MySQLListScenarios):
         url, is_async = database_server.create_database(), request.param == "asyncmy"
         with closing(AsyncSQLAlchemyProject(url, "asyncmy") if is_async else SQLAlchemyProject(url)) as project:
             yield project
+
+
+class TestHeldClaims(HeldClaimScenarios):
+    pass
+
+
+@pytest.mark.parametrize("user", ["shop", "root"])
+@pytest.mark.parametrize("driver", ["asyncmy", pytest.param("pymysql", marks=pytest.mark.slow)])
+def test_held_claim_is_recognised_if_the_client_gives_up_first(database_server, broker, caplog, driver, user):
+    """Only root has the PROCESS privilege, and so sees the holder."""
+    url, is_async = database_server.create_database(), driver == "asyncmy"
+    with closing(AsyncSQLAlchemyProject(url, driver) if is_async else SQLAlchemyProject(url)) as project:
+        project.reconnect(user, connect_args={} if is_async else {"read_timeout": 1})
+        publish_orders(broker)
+        with project.open_transaction(insert_record("a")) as holder, create_worker(project, broker, 1, max_pause=60):
+            session = holder.scalar(sqlalchemy.text("SELECT connection_id()"))
+            report = wait_for(lambda: read_reports(caplog))[0]
+    assert (f"probably session {session} from" in report) == (user == "root")
 
 
 @pytest.mark.slow

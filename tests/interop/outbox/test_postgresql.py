@@ -31,6 +31,7 @@ QUICK_IN_DJANGO = (
     "(test_rows_wait_without_holding_up_others and group)",
     "test_two_copies_at_once_take_effect_once",
     "test_conflict_costs_no_attempt",
+    "test_held_claim_costs_no_message",
     "test_dropped_connection_costs_no_attempt",
     "test_connection_to_a_read_only_standby_is_discarded",
     "test_swallowed_error_does_not_acknowledge_a_rolled_back_message",

@@ -30,6 +30,7 @@ from tests.support.scenarios.outbox import (
     transaction_scenarios,
 )
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
+from tests.support.scenarios.outbox.held_claim_scenarios import HeldClaimScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import publish, run_until
 from tests.support.scenarios.outbox.tenant_scenarios import TenantScenarios
 
@@ -171,6 +172,10 @@ class TestTransactions(TRANSACTION_SCENARIOS[connection.vendor]):
 
 @pytest.mark.skipif(connection.vendor == "sqlite", reason="SQLite has no search path")
 class TestTenants(TenantScenarios):
+    pass
+
+
+class TestHeldClaims(HeldClaimScenarios):
     pass
 
 
