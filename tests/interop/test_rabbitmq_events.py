@@ -7,6 +7,7 @@ import pytest
 import jmsish
 from tests.interop.support import on_brokers
 from tests.support.app import TIMEOUT, take_bodies
+from tests.support.docs.pages import ROOT, run_python
 from tests.support.scenarios.exchange_scenarios import ExchangeScenarios
 from tests.support.scenarios.subscriber_scenarios import (
     DeadLetterScenarios,
@@ -46,6 +47,9 @@ class TestRabbitMQ(ExchangeScenarios, DeadLetterScenarios, PriorityScenarios, Wa
         for body in "abcde":
             other.send(name, body)
         assert take_bodies(url, name, 2) == ["d", "e"]
+
+    def test_example_runs(self, url):
+        assert "{1: 'open', 2: 'void'}" in run_python(ROOT / "examples" / "events.py", url).stdout
 
     def test_unshared_subscription_has_concurrency(self, app, url, name):
         check_unshared_concurrency(app, url, name)

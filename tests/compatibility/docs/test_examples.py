@@ -33,7 +33,7 @@ def test_example_in_memory(script):
 @pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_example_over_tcp(script):
-    with jmsish.EmbeddedBroker() as broker:
+    with jmsish.EmbeddedBroker(profile="rabbitmq" if script == "events.py" else None) as broker:
         result = run_python("-W", "error", EXAMPLES / script, broker.listen().url)
     assert result.stdout and not result.stderr
 

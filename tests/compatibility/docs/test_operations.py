@@ -10,7 +10,7 @@ import pytest
 import jmsish
 from jmsish.cli.main import main
 from tests.support.app import wait_for
-from tests.support.docs.pages import code_blocks
+from tests.support.docs.pages import code_blocks, hide_ids_and_times
 
 DEAD_LETTERS = "docs/how-to/dead-letters.md"
 
@@ -45,9 +45,9 @@ def test_dead_letter_commands_work_as_documented(broker, worker, capsys, tmp_pat
         broker.queue("orders.dead").wait_for_depth(2)
 
     for command, output in re.findall(r"\$ jmsish (.*)\n([^$]*)", "".join(code_blocks(DEAD_LETTERS, "console"))):
-        printed, lines = run(command), output.splitlines()
+        printed, lines = run(command), hide_ids_and_times(output)
         assert printed.out.splitlines() == [line for line in lines if not line.startswith("jmsish: ")]
-        errors = re.sub(r"ID:\S+", "ID:...", printed.err).splitlines()
+        errors = hide_ids_and_times(printed.err)
         assert errors == [line for line in lines if line.startswith("jmsish: ")]
 
     monkeypatch.chdir(tmp_path)

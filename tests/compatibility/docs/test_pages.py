@@ -8,7 +8,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import build_parser, main
-from tests.support.docs.pages import PAGES, PYTEST, ROOT, code_blocks, pages_with, read, run_python
+from tests.support.docs.pages import PAGES, PYTEST, ROOT, code_blocks, hide_ids_and_times, pages_with, read, run_python
 
 TUTORIAL = "docs/tutorial/worker.md"
 TESTING_TUTORIAL = "docs/tutorial/testing.md"  # tests/integration/testing follows it, through its failing tests
@@ -50,11 +50,6 @@ def test_python_blocks_run_against_the_secured_bundled_broker(tmp_path):
         assert not run_python("-W", "error", "-c", source, cwd=tmp_path).stderr
 
 
-def hide_ids(text):
-    text = re.sub(r"first sent [\dT:-]+Z", "first sent", text)
-    return re.sub(r"ID:\S+", "ID:", text).splitlines()
-
-
 @pytest.mark.slow
 def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
     """Follow the tutorial, and compare what it shows with what its commands and its worker print."""
@@ -69,7 +64,7 @@ def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
                     dead.wait_for_depth(1, timeout=60)
                 assert main(shlex.split(command.replace("amqp://localhost", broker.url))) == 0
                 printed = capsys.readouterr()
-                assert hide_ids(printed.err + printed.out) == hide_ids(output)
+                assert hide_ids_and_times(printed.err + printed.out) == hide_ids_and_times(output)
         assert dead.depth == dead_letters
 
     caplog.set_level("INFO", "jmsish.app")
@@ -79,8 +74,10 @@ def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
         follow(before, billing, dead_letters=1)
         follow(after, billing.replace("18000}", '18000, "sofa": 90000}'), dead_letters=0)
 
-    logged = hide_ids("\n".join(f"{each.levelname} {each.name}: {each.getMessage()}" for each in caplog.records))
-    shown = hide_ids("\n".join(re.findall(r"^[A-Z]+ jmsish\.app: .*", before, re.MULTILINE)))
+    logged = hide_ids_and_times(
+        "\n".join(f"{each.levelname} {each.name}: {each.getMessage()}" for each in caplog.records)
+    )
+    shown = hide_ids_and_times("\n".join(re.findall(r"^[A-Z]+ jmsish\.app: .*", before, re.MULTILINE)))
     assert logged[: len(shown)] == shown
 
 

@@ -22,7 +22,7 @@ from tests.support.docs.pages import ROOT, code_blocks
 from tests.support.platforms import WINDOWS, PythonProcess
 
 PAGE = "docs/how-to/recipes.md"
-SETUP, LOGGING, TENANT, SENTRY, PERIODIC, OTHER_TYPES, LIFESPAN, RETIRE, PAUSE = code_blocks(PAGE, "python")
+SETUP, LOGGING, TENANT, SENTRY, PERIODIC, LIFESPAN, RETIRE, PAUSE = code_blocks(PAGE, "python")
 
 PLACE_ORDER = """
 from sqlalchemy import create_engine
@@ -214,21 +214,6 @@ def test_periodic_job_runs_once_for_each_day(shop, broker):
         shop.wait_for_log("closing 2030-01-02")
     assert re.findall(r"closing (\S+)", shop.log) == ["2030-01-01", "2030-01-02"]
     assert "skipping message ID:report-2030-01-01" in shop.log
-
-
-@pytest.mark.slow
-def test_other_event_types_are_acknowledged(shop, broker):
-    dead = broker.declare_queue("mail.dead")
-    shop.write(OTHER_TYPES)
-    with shop.run(), jmsish.JMSTemplate(broker.url) as jms:
-        shop.wait_for_log("is listening on topic://order-events")
-        jms.send("topic://order-events", json={"id": 1}, type="order.shipped")
-        jms.send("topic://order-events", b"\xff")
-        jms.send("topic://order-events", json={"id": 3}, type="order.billed")
-        shop.wait_for_log("receipt for 3")
-    assert shop.log.count("receipt for") == 1
-    assert dead.depth == 0
-    assert broker.queue("jmsish.subscription.durable.global/mail").depth == 0
 
 
 @pytest.mark.slow

@@ -45,6 +45,11 @@ def code_blocks(page, language):
     return [code for skipped, code in blocks if not skipped]
 
 
+def hide_ids_and_times(text):
+    """Return the lines of a command's output, without what differs in every run."""
+    return re.sub(r"(?<=ID:)\S+|(?<=first sent )[\dT:-]+Z", "", text).splitlines()
+
+
 def pages_with(language):
     return [page for page in PAGES if code_blocks(page, language)]
 

@@ -2,6 +2,7 @@
 
 import threading
 from contextlib import closing
+from functools import partial
 
 import pytest
 
@@ -65,6 +66,37 @@ class DeadLetterScenarios(QueueFixtures):
         [letter] = take(url, f"amq-fanout.{name}.dead")
         assert letter.properties["jmsish_original_timestamp"] == bystander.receive(TIMEOUT).jms_timestamp
         assert bystander.receive_no_wait() is None
+
+    def test_pause_without_a_limit_holds_a_group_until_the_fix(self, app, url, other, name):
+        handled, failures = [], []
+
+        def deploy(has_bug):
+            worker = app.Worker(url, client_id=name, declare=True)
+            subscribe = partial(worker.listener, Topic(name), subscription=name, durable=True, concurrency=2)
+
+            @subscribe(type="order", max_attempts=1, backoff=0.01, pause_on=(Exception,), max_pause=None)
+            def handle(event: str):
+                if has_bug and event == "a placed":
+                    failures.append(event)
+                    raise KeyError(event)
+                handled.append(event)
+
+            @subscribe()
+            def ignore(message):
+                pass
+
+            return worker
+
+        with deploy(has_bug=True) as worker:
+            other.send(Topic(name), b"\xff")
+            other.send(Topic(name), b"\xff", type="order")
+            wait_for(lambda: worker.health.processed and worker.health.dead_lettered)
+            for event in ("a placed", "a cancelled", "b placed"):
+                other.send(Topic(name), event, type="order", properties={"JMSXGroupID": event[0]})
+            wait_for(lambda: len(failures) > 2 and handled)
+        run_until(deploy(has_bug=False), processed=2)
+        assert handled == ["b placed", "a placed", "a cancelled"]
+        assert take(url, f"{name}.dead")[0].jms_type == "order"
 
     def test_explicit_dead_letter_destination_may_be_an_exchange(self, url, other, session, name):
         address = f"/exchanges/amq.direct/{name}"
