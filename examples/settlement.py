@@ -2,7 +2,8 @@
 
 In NONE mode the broker sends each message pre-settled: it expects no answer, and removes the message at once. In the
 other modes it waits for an outcome. If none comes, it applies the default outcome that the consumer named when it
-attached. jmsish names `modified`, which returns the message to the queue and counts the delivery.
+attached. jmsish names `modified`, which returns the message to the queue and counts the delivery. Artemis returns it
+too, but does not always count.
 
 Usage: python examples/settlement.py [amqp://host]
 """
@@ -42,9 +43,10 @@ def demonstrate(url: str) -> None:
         consumer = session.create_consumer(queue)
         message = consumer.receive(timeout=5)
         assert message is not None, "a message was expected within 5 seconds"
-        assert (message.body, message.delivery_count) == ("m2", 2)
+        assert message.body == "m2"
         assert consumer.receive_no_wait() is None
-        print("m1 left the queue when it was sent. The default outcome has returned m2, for delivery 2.")
+        print("m1 left the queue when it was sent.")
+        print(f"The default outcome has returned m2, for delivery {message.delivery_count}.")
 
 
 def main() -> None:
