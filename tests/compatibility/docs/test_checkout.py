@@ -1,7 +1,9 @@
-"""A checkout has the same content on every platform."""
+"""A checkout has the same content on every platform, and its tox environments are labelled."""
 
+import re
 import shutil
 import subprocess
+from configparser import ConfigParser
 from pathlib import Path
 
 import pytest
@@ -21,3 +23,11 @@ def test_repository_has_no_symbolic_link():
 def test_example_orders_are_the_demo_sample():
     sample = (ROOT / "jmsish/cli/demo/data/orders.csv").read_bytes()
     assert (ROOT / "examples/data/orders.csv").read_bytes() == sample
+
+
+def test_every_tox_environment_has_one_label():
+    config = ConfigParser(interpolation=None)
+    config.read(ROOT / "tox.ini", encoding="utf-8")
+    named = [section.removeprefix("testenv:") for section in config if section.startswith("testenv:")]
+    labelled = re.findall(r"[=,] ([\w-]+)", config["tox"]["labels"])
+    assert sorted(labelled) == sorted({*named, *config["tox"]["env_list"].split(", ")})
