@@ -66,3 +66,8 @@ def test_example_without_its_extra_says_what_to_install(package, arguments, tmp_
     result = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=200)
     assert "pip install" in result.stdout + result.stderr
     assert "Traceback" not in result.stderr
+
+
+@pytest.mark.slow
+def test_default_outcome_counts_the_delivery_on_the_bundled_broker():
+    assert "returned m2, for delivery 2" in run_python(EXAMPLES / "settlement.py").stdout
