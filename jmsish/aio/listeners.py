@@ -98,6 +98,8 @@ class ListenerTask:
             await driver.run(core.wait_for_transaction(), is_internal=True)
         if core.has_idle_siblings:
             await driver.run(core.release_for_listeners(), is_internal=True)
+        if core.held_up_listeners:
+            await driver.run(core.restore_listener_order(), is_internal=True)
         ready = driver.call(self._take)
         if ready is None:
             return 0

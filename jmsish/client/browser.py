@@ -60,7 +60,7 @@ class ClientBrowser(ClientConsumer):
                     return delivery
                 continue
             try:
-                if not (yield from self._fetch()):
+                if not (yield from self.fetch()):
                     break
             except IllegalStateError:
                 if not self.closing:

@@ -25,7 +25,7 @@ from jmsish.client.errors import copy_error
 from jmsish.client.link_state import LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
-from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
+from jmsish.client.redelivery import Requeue, is_taken_back, priority_of, with_delivery_count
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
 from jmsish.codec import DecodeError
@@ -55,7 +55,6 @@ FINAL_POLL_SECONDS = 1.0
 """How long a receive whose timeout has passed waits for the broker to confirm that no message is in flight."""
 
 _MODES_WITHOUT_ACKNOWLEDGE = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE)
-_DEFAULT_PRIORITY = 4
 
 
 class ClientConsumer(LinkOwner):
@@ -318,6 +317,13 @@ class ClientConsumer(LinkOwner):
         finally:
             self.drain.end()
 
+    def end_drain(self) -> None:
+        """Grant credit again, or detach a closed consumer that only the drain has kept attached."""
+        self.drain.end()
+        self.replenish()
+        if self.closed and self not in self.session.consumers:  # Until then, its close is still running.
+            self.detach_if_unused()
+
     # Incoming deliveries
 
     def on_delivery(self, delivery: Delivery) -> None:
@@ -424,9 +430,14 @@ class ClientConsumer(LinkOwner):
     # Receiving
 
     def take(self) -> Delivery | None:
-        """Remove the next deliverable message from the buffer, discarding expired and undeliverable ones."""
-        buffer = self.buffer
+        """Remove the next deliverable message from the buffer, discarding expired and undeliverable ones.
+
+        If this returns None and leaves messages in the buffer, they must wait for `OrderKeeper.find_next`.
+        """
+        buffer, order = self.buffer, self.session.deliveries.order
         while buffer:
+            if order is not None and not order.admit_next(self):
+                return None
             delivery = buffer.popleft()
             if self.session.deliveries.decode_or_discard(self, delivery):
                 if self.check_delivery is not None and not self.check_delivery(delivery):
@@ -436,6 +447,12 @@ class ClientConsumer(LinkOwner):
                     self._sibling_window = min(self._sibling_window * 2, self.prefetch or 1)
                 return delivery
         return None
+
+    def put_back(self, delivery: Delivery) -> None:
+        """Make a delivery the first unread one again."""
+        self.buffer.appendleft(delivery)
+        if (order := self.session.deliveries.order) is not None:
+            order.on_put_back(self, delivery)
 
     def receive_now(self) -> Delivery | None:
         """Deliver a buffered message now. Return None if that is not possible; the caller must then run `receive`."""
@@ -460,7 +477,7 @@ class ClientConsumer(LinkOwner):
                 # JMSConsumer.receiveBody: in the automatic modes the message stays unread; otherwise it is delivered.
                 if self.session.mode in _MODES_WITHOUT_ACKNOWLEDGE:
                     self.delivered_count -= 1
-                    self.buffer.appendleft(delivery)
+                    self.put_back(delivery)
                 else:
                     self.session.deliveries.on_delivered(self, delivery)
                 raise
@@ -500,6 +517,15 @@ class ClientConsumer(LinkOwner):
                     return delivery
                 if session.shared_sources:
                     yield from self._release_idle_siblings()
+                order = session.deliveries.order
+                if order is not None and (self.buffer or order.has_due_fetch(self)):
+                    try:
+                        yield from self.restore_order(deadline)
+                    except OperationTimeoutError:
+                        if deadline is not None and connection.now >= deadline:
+                            return None
+                        if not wait:
+                            raise
                 self._check_failure()
                 if self.buffer or self.closing:
                     continue
@@ -516,6 +542,17 @@ class ClientConsumer(LinkOwner):
                     return None
                 wait, has_timed_out = False, True  # Poll once more, because a message may be in flight.
             self._check_failure()
+
+    def restore_order(self, deadline: float | None = None) -> Procedure[None]:
+        """Fetch what belongs before the buffered messages, or what an idle consumer may hold; see `OrderKeeper`."""
+        order = self.session.deliveries.order
+        if order is None or self.closing:
+            return
+        at_most = None if deadline is None else max(deadline - self.session.connection.now, FINAL_POLL_SECONDS)
+        if self.buffer:
+            yield from order.find_next(self, at_most)
+        else:
+            yield from order.fetch_due(self, at_most)
 
     def _check_failure(self) -> None:
         if self.failure is not None:
@@ -594,7 +631,7 @@ class ClientConsumer(LinkOwner):
         """
         session = self.session
         try:
-            while (yield from self._fetch(deadline)):
+            while (yield from self.fetch(deadline)):
                 # The transaction may have ended during the drain.
                 if not (session.is_ready or (yield from self._wait_ready(deadline, wait=deadline is not None))):
                     break
@@ -603,11 +640,13 @@ class ClientConsumer(LinkOwner):
                 self.replenish()  # Granting credit first lets the outcomes of expired messages share one frame.
                 if (delivery := self._deliver_next(read)) is not None:
                     return delivery
+                if self.buffer:
+                    yield from self.restore_order(deadline)
             return None
         finally:
             self.replenish()
 
-    def _fetch(self, deadline: float | None = None) -> Procedure[bool]:
+    def fetch(self, deadline: float | None = None) -> Procedure[bool]:
         """Fill the empty buffer. Return False if the broker has no message, or the consumer is closing."""
         session = self.session
         connection = session.connection
@@ -646,7 +685,7 @@ class ClientConsumer(LinkOwner):
         self._has_demand = False
         if has_room:
             self._is_idle = self.link_replaced = False
-            self.drain.start(link, grants_credit=True)
+            self.drain.start(link, credit=1)
             if self.session.shared_sources:
                 self.session.note_prefetching(self)
 
@@ -876,18 +915,10 @@ class ClientConsumer(LinkOwner):
 
 def _insert_by_priority(buffer: deque[Delivery], delivery: Delivery) -> None:
     """Insert the delivery after all others of equal or higher priority."""
-    priority, index = _priority(delivery), len(buffer)
-    while index and _priority(buffer[index - 1]) < priority:
+    priority, index = priority_of(delivery.payload), len(buffer)
+    while index and priority_of(buffer[index - 1].payload) < priority:
         index -= 1
     buffer.insert(index, delivery)
-
-
-def _priority(delivery: Delivery) -> int:
-    try:
-        header = split_header(delivery.payload)[0]
-    except DecodeError:  # It is reported when the message reaches the front of the buffer.
-        return _DEFAULT_PRIORITY
-    return _DEFAULT_PRIORITY if header is None else header.priority
 
 
 def message_hash(delivery: Delivery) -> int:

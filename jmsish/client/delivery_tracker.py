@@ -12,7 +12,7 @@ The acknowledge mode decides when a message is accepted:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
@@ -86,6 +86,7 @@ class DeliveryTracker:
         self.deferred: dict[Delivery, DeliveryState] = {}
         """Outcomes that cannot be sent yet, because the delivery is streamed and its last frame has not arrived."""
         self._deferred_sent: Future[None] | None = None
+        self.order = None if session.mode is _NONE else session.connection.vendor.order_keeper(session)
 
     @property
     def count(self) -> int:
@@ -241,6 +242,8 @@ class DeliveryTracker:
         assert controller is not None
         controller.received += 1
         controller.last_received = delivery.payload
+        if self.order is not None:
+            self.order.on_enlisted(consumer, delivery.payload)
         if session.connection.trace is not None:
             session.connection.trace.log_enlisted(session, delivery, consumer.destination)
         if not consumer.in_transaction:
@@ -364,6 +367,8 @@ class DeliveryTracker:
 
         If one was an acknowledgement in the open transaction, that transaction can no longer be committed.
         """
+        if self.order is not None:
+            self.order.on_link_ended(consumer)
         controller = self.session.controller
         for delivery, outcome in list(self.deferred.items()):
             if delivery.link.context is consumer:
@@ -404,13 +409,15 @@ class DeliveryTracker:
             self.in_listener = None
         return deliveries
 
-    def return_to_broker(self, consumers: Iterable[ClientConsumer], failed: Iterable[Delivery] = ()) -> None:
+    def return_to_broker(self, consumers: Sequence[ClientConsumer], failed: Sequence[Delivery] = ()) -> None:
         """Send the `failed` deliveries and the consumers' unread messages back to the broker, in arrival order.
 
         Failed deliveries get the modified outcome, which raises their delivery count. Unread messages are released.
         """
         failed_set = set(failed)
         unread = [delivery for consumer in consumers for delivery in consumer.take_returnable()]
+        if self.order is not None:
+            self.order.on_returned(consumers, failed, unread)
         trace = self.session.connection.trace
         for delivery in sorted([*failed_set, *unread], key=self.arrival_order):
             if delivery in failed_set:

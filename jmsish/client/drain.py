@@ -76,26 +76,26 @@ class LinkDrain:
         self._expects_late_response = False
         return False
 
-    def start(self, link: Link | None, *, grants_credit: bool = False) -> Future[None]:
+    def start(self, link: Link | None, *, credit: int = 0) -> Future[None]:
         """Request a drain. It completes immediately if nothing can be in flight.
 
-        With `grants_credit`, a link without credit gets one with the request.
+        The request itself raises the link's credit to at least `credit`.
         """
         future: Future[None] = StepFuture()
         self.link, self.future = link, future
         if link is None or not link.remote_attached:
             complete(future)
-        elif grants_credit or link.credit or _has_partial_delivery(link):
-            self.request(link)
+        elif credit or link.credit or _has_partial_delivery(link):
+            self.request(link, credit)
         elif self._discarded_size(link) is None:
             complete(future)
         return future
 
-    def request(self, link: Link) -> None:
+    def request(self, link: Link, credit: int = 1) -> None:
         """Write the request. Called on its own, this withdraws the link's credit without waiting."""
         link.remote_credit, self._last_requested = None, link
         if self._connection.profile.has(DRAIN):
-            link.flow(max(link.credit, 1), drain=True)
+            link.flow(max(link.credit, credit, 1), drain=True)
         else:  # A drain would end the session on RabbitMQ 3, so withdraw the credit and request confirmation.
             link.flow(0, echo=True)
 

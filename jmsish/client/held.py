@@ -124,7 +124,7 @@ class HeldDeliveries:
             if self.holds(delivery):
                 consumer.unsettled -= 1
                 consumer.delivered_count -= 1
-                consumer.buffer.appendleft(delivery)
+                consumer.put_back(delivery)
 
     def release(self, deliveries: Sequence[Delivery]) -> None:
         """Prepare to close the session, so that these deliveries and the unread ones return without being counted."""

@@ -3,19 +3,23 @@
 Each consumer gets one algorithm when its link attaches (see `Vendor.redelivery`):
 
     Requeue           the default: drains the link, then returns failed and unread messages to the broker in order
-    DrainTwice        Artemis: the same, with a second drain, and a round trip if that goes unanswered
+    ConfirmDrains     Artemis: the same, with a round trip if the drain goes unanswered
     RedeliverLocally  ActiveMQ Classic: returns nothing, and redelivers from the buffer
     AvoidReleases     RabbitMQ 4: returns only a failed message, and keeps the unread ones
     PeekLock          Azure Service Bus: requeues, with the outcomes that the service expects
 
 Order spans all consumers of a session, so the session does the draining and sorting; see `ClientSession.requeue`.
+Where new messages can overtake the returned ones all the same, the session also has an `OrderKeeper`.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from jmsish.client.operations import Procedure
+from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.sections import split_header, with_header
 from jmsish.codec.states import DeliveryState, Modified, Released
@@ -24,6 +28,8 @@ from jmsish.engine.link import Link
 
 if TYPE_CHECKING:
     from jmsish.client.consumer import ClientConsumer
+
+_DEFAULT_PRIORITY = 4
 
 
 class Requeue:
@@ -66,10 +72,6 @@ class Requeue:
         consumers = session.consumers_of(dict.fromkeys(delivery.link.context.source_key for delivery in failed))
         yield from session.requeue(consumers, session.connection.request_deadline(), failed)
 
-    def after_drain(self, deadline: float | None) -> Procedure[None]:
-        """Do whatever else is needed before a requeue, so that no message is in flight."""
-        yield from ()
-
     def keep_failed(self, delivery: Delivery) -> bool:
         """Take over a failed message during a requeue, or return False to have it returned to the broker."""
         return False
@@ -99,6 +101,67 @@ class Requeue:
 
     def on_interrupted(self) -> None:
         """Forget the state that ended with the connection."""
+
+
+class OrderKeeper(ABC):
+    """Keeps the messages that a session has returned ahead of new ones, on a broker that does not.
+
+    `at_most` limits the wait for each response of the broker, in seconds; see `ClientConnection.request_deadline`.
+    """
+
+    @abstractmethod
+    def on_enlisted(self, consumer: ClientConsumer, payload: bytes) -> None:
+        """Note a message that a rollback would return."""
+
+    @abstractmethod
+    def on_transaction_ended(self, is_rolled_back: bool) -> None:
+        """Forget the enlisted messages, or count them as part of the next return."""
+
+    @abstractmethod
+    def on_returned(
+        self, consumers: Sequence[ClientConsumer], failed: Sequence[Delivery], unread: Sequence[Delivery]
+    ) -> None:
+        """Note what goes back to the broker after a drain of `consumers`."""
+
+    @abstractmethod
+    def on_put_back(self, consumer: ClientConsumer, delivery: Delivery) -> None:
+        """Note that a delivery that has left the buffer is first in it again."""
+
+    @abstractmethod
+    def on_link_ended(self, consumer: ClientConsumer) -> None:
+        """Note that the broker has taken back whatever it had assigned to a consumer's link."""
+
+    @abstractmethod
+    def free_stranded(self, consumers: Sequence[ClientConsumer], deadline: float | None) -> Procedure[None]:
+        """Return what the drains of a requeue have left behind, before the consumers get credit again."""
+
+    @abstractmethod
+    def admit_next(self, consumer: ClientConsumer) -> bool:
+        """Put the next message first in the buffer, for the caller to take. Return False if that needs `find_next`."""
+
+    @abstractmethod
+    def find_next(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
+        """Ask the broker for a message that belongs before the buffered ones."""
+
+    @abstractmethod
+    def limits_prefetch(self, consumer: ClientConsumer) -> bool:
+        """Return whether a consumer must not read ahead, because an idle one may hold an earlier message."""
+
+    @abstractmethod
+    def has_due_fetch(self, consumer: ClientConsumer) -> bool:
+        """Return whether a consumer with an empty buffer should run `fetch_due` before it waits or polls."""
+
+    @abstractmethod
+    def fetch_due(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
+        """Return to the queue what the session's idle consumers turn out to hold."""
+
+
+def priority_of(payload: bytes) -> int:
+    try:
+        header = split_header(payload)[0]
+    except DecodeError:  # It is reported when the message reaches the front of the buffer.
+        return _DEFAULT_PRIORITY
+    return _DEFAULT_PRIORITY if header is None else header.priority
 
 
 def is_taken_back(delivery: Delivery) -> bool:

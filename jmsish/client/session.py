@@ -100,6 +100,8 @@ class ClientSession:
         self._dispatcher_wakeup: Future[None] | None = None
         self.has_idle_siblings = False
         """Whether a consumer without a listener may hold messages that a sibling's listener should get."""
+        self.held_up_listeners: list[ClientConsumer] = []
+        """The consumers with a listener that wait for the dispatcher to run their `restore_order`."""
 
         self.ending: Future[None] = StepFuture()
         """Completes as soon as the session starts to close or fails."""
@@ -305,6 +307,10 @@ class ClientSession:
             # The listeners' own buffers go back too, or later messages would overtake the released ones.
             yield from self.requeue(siblings, self.connection.request_deadline())
 
+    def restore_listener_order(self) -> Procedure[None]:
+        while self.held_up_listeners:
+            yield from self.held_up_listeners.pop().restore_order()
+
     def _update_is_listening(self) -> None:
         self.is_listening = any(consumer.listening for consumer in self.consumers)
 
@@ -326,7 +332,7 @@ class ClientSession:
         if self._dispatcher_wakeup is None:
             self._dispatcher_wakeup = StepFuture()
         wakeup = self._dispatcher_wakeup
-        if self.connection.started and (self.has_idle_siblings or self._ready_listeners()):
+        if self.connection.started and (self.has_idle_siblings or self.held_up_listeners or self._ready_listeners()):
             self.wake_dispatcher()
         return wakeup
 
@@ -355,6 +361,9 @@ class ClientSession:
                 self.dispatching = consumer
                 self.deliveries.on_delivered(consumer, delivery, to_listener=True)
                 return consumer, delivery
+            if consumer.buffer:
+                self.held_up_listeners.append(consumer)
+                break
         return None
 
     def listener_failed(self) -> Procedure[int]:
@@ -394,16 +403,16 @@ class ClientSession:
         try:
             yield from self._drain(consumers, deadline)
             yield from self._confirm_drains(consumers, deadline)
-        finally:
+        except BaseException:
             self._finish_requeue(consumers, failed)
+            raise
+        yield from self._return_in_order(consumers, deadline, failed)
 
     def _drain(self, consumers: list[ClientConsumer], deadline: float | None) -> Procedure[None]:
-        """Wait until nothing is in flight to the consumers. They get no credit until `_finish_requeue`."""
+        """Wait until nothing is in flight to the consumers. They get no credit until the requeue ends."""
         drains = [(consumer.drain, consumer.start_requeue()) for consumer in consumers]
         for drain, future in drains:
             yield from drain.wait(future, deadline)
-        for consumer in consumers:
-            yield from consumer.redelivery.after_drain(deadline)
 
     def _confirm_drains(self, consumers: list[ClientConsumer], deadline: float | None) -> Procedure[None]:
         """Make sure that the broker has read the drains, if it needs that. A discharge has the same effect."""
@@ -418,13 +427,28 @@ class ClientSession:
         for round_trip in list(self._round_trips):
             round_trip.finish(error)
 
+    def _return_in_order(
+        self, consumers: list[ClientConsumer], deadline: float | None, failed: Sequence[Delivery]
+    ) -> Procedure[None]:
+        """End a requeue whose drains have succeeded. This waits only if they may have left messages behind."""
+        try:
+            self._return_messages(consumers, failed)
+            if self.deliveries.order is not None:
+                yield from self.deliveries.order.free_stranded(consumers, deadline)
+        finally:
+            for consumer in consumers:
+                consumer.end_drain()
+
     def _finish_requeue(self, consumers: list[ClientConsumer], failed: Sequence[Delivery] = ()) -> None:
+        """End a requeue without waiting for the broker."""
+        self._return_messages(consumers, failed)
+        for consumer in consumers:
+            consumer.end_drain()
+
+    def _return_messages(self, consumers: list[ClientConsumer], failed: Sequence[Delivery]) -> None:
         # Last to first, because a message that its consumer keeps goes to the front of the buffer.
         returned = [each for each in reversed(failed) if not each.link.context.redelivery.keep_failed(each)]
-        self.deliveries.return_to_broker(consumers, returned)
-        for consumer in consumers:
-            consumer.drain.end()
-            consumer.replenish()
+        self.deliveries.return_to_broker(consumers, returned[::-1])
 
     def recover(self) -> Procedure[None]:
         """Restart delivery from the first unacknowledged message."""
@@ -533,6 +557,7 @@ class ClientSession:
             controller.loss = None  # Only now, so that a commit that follows any other error fails too.
             text = f"the transaction was lost before the commit: {cause}"
             raise wrap_error(TransactionRolledBackError, text, cause, "transaction")
+        is_committed = False
         try:
             if controller.has_work:
                 reason = controller.rollback_reason
@@ -545,6 +570,7 @@ class ClientSession:
                     self.deliveries.accept_at_commit()
                 yield from controller.discharge(commit=True)
                 self._trace_discharge("committed")
+            is_committed = True
         except TransactionRolledBackError:
             self._trace_discharge("rolled_back")
             yield from self._requeue_after_failed_commit(sources)
@@ -552,7 +578,15 @@ class ClientSession:
         finally:
             self._end_transaction()
             if consumers or self.deliveries.delivered:  # The next transaction must not inherit any messages.
-                self._finish_requeue(consumers, self.deliveries.take_unacknowledged())
+                yield from self._return_after_discharge(consumers, is_committed)
+
+    def _return_after_discharge(self, consumers: list[ClientConsumer], has_succeeded: bool) -> Procedure[None]:
+        """End the requeue of a commit or rollback. After a failure or cancellation, this does not wait."""
+        failed = self.deliveries.take_unacknowledged()
+        if has_succeeded:
+            yield from self._return_in_order(consumers, self.connection.request_deadline(), failed)
+        else:
+            self._finish_requeue(consumers, failed)
 
     def _requeue_after_failed_commit(self, sources: Iterable[Hashable] = ()) -> Procedure[None]:
         """Requeue, and let no slow or failed drain hide the outcome: a second commit would find nothing wrong."""
@@ -601,12 +635,14 @@ class ClientSession:
             controller.loss = None
             yield from self._requeue_after_rollback()
         elif controller.has_work:
+            has_succeeded = False
             try:
                 yield from controller.discharge(commit=False)
                 self._trace_discharge("rolled_back")
+                has_succeeded = drain_error is None
             finally:
-                self._end_transaction()
-                self._finish_requeue(consumers, self.deliveries.take_unacknowledged())
+                self._end_transaction(is_rolled_back=True)
+                yield from self._return_after_discharge(consumers, has_succeeded)
         else:
             self._finish_requeue(consumers)
         if drain_error is not None:
@@ -618,11 +654,13 @@ class ClientSession:
         If `sources` is empty, this applies to all of the session's sources.
         """
         consumers = self.consumers_of(sources or self._consumers_by_source)
-        self._end_transaction()
+        self._end_transaction(is_rolled_back=True)
         yield from self.requeue(consumers, self.connection.request_deadline(), self.deliveries.take_unacknowledged())
 
-    def _end_transaction(self) -> None:
+    def _end_transaction(self, is_rolled_back: bool = False) -> None:
         self.end_streamed_body()
+        if self.deliveries.order is not None:
+            self.deliveries.order.on_transaction_ended(is_rolled_back)
         if self.controller is not None:
             self.controller.orphaned = False
         if self.connection.trace is not None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
-from jmsish.client.redelivery import Requeue
+from jmsish.client.redelivery import OrderKeeper, Requeue
 from jmsish.client.subscriptions import SubscriptionQueues
 from jmsish.client.traits import Traits
 from jmsish.codec.states import AmqpError
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from jmsish.client.consumer import ClientConsumer
     from jmsish.client.link_state import LinkOwner
     from jmsish.client.producer import ClientProducer
+    from jmsish.client.session import ClientSession
 
 
 class Provisioner:
@@ -118,6 +119,8 @@ class Vendor(Traits):
     """Returns the filters that a consumer's next attach needs, besides those of JMS."""
     redelivery: Callable[[ClientConsumer], Requeue] = Requeue
     """Creates the redelivery algorithm for a consumer whose link has just attached."""
+    order_keeper: Callable[[ClientSession], OrderKeeper | None] = lambda session: None
+    """Creates a session's order keeper, if it needs one."""
     grant_for_poll: Callable[[ClientConsumer], None] = lambda consumer: consumer.grant_once()
     """Grants the credit that a poll is about to drain."""
 

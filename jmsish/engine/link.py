@@ -84,6 +84,8 @@ class Link(Endpoint):
         "discarded",
         "discarding",
         "drain",
+        "drain_advance",
+        "drain_end",
         "echo_requested",
         "fast_key",
         "fast_limit",
@@ -168,6 +170,9 @@ class Link(Endpoint):
         # Receiver: the highest value that `flow` has given `limit`. Transfers up to it are accepted, because the sender
         # may have used credit before it learned that the credit was revoked.
         self.granted = 0
+        # Receiver: the delivery-count after the last drain that left credit unused, and how much that was.
+        self.drain_end: int | None = None
+        self.drain_advance = 0
         # After a local detach, incoming transfers are dropped and their bytes counted.
         self.discarding = False
         self.discarded = 0
@@ -596,6 +601,14 @@ class Link(Endpoint):
         if advance > self.credit:
             self.limit = count  # The sender's count is authoritative, even beyond the credit granted.
         self.credit = max(self.credit - advance, 0)
+        self.drain_end, self.drain_advance = count, advance
+
+    @property
+    def drained_credit(self) -> int:
+        """The credit that a receiver's last drain left unused, less the transfers that have followed it."""
+        if self.drain_end is None:
+            return 0
+        return max(self.drain_advance - ((self.delivery_count - self.drain_end) & _MASK), 0)
 
     def on_payload(self, delivery: Delivery, payload: bytes, more: bool, aborted: bool) -> None:
         """Add one frame's payload to an incoming delivery, and report the delivery if it is complete."""

@@ -102,6 +102,8 @@ class ListenerThread:
             driver.run(core.wait_for_transaction(), is_internal=True)
         if core.has_idle_siblings:
             driver.run(core.release_for_listeners(), is_internal=True)
+        if core.held_up_listeners:
+            driver.run(core.restore_listener_order(), is_internal=True)
         ready = driver.call(self._take)
         if ready is None:
             return 0

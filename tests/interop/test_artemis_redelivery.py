@@ -1,10 +1,12 @@
 """The shared prefetch and redelivery tests against Apache Artemis."""
 
+import time
+
 import pytest
 
 import jmsish
 from tests.interop.artemis_adapter import create_api
-from tests.interop.support import TIMEOUT, on_brokers
+from tests.interop.support import TIMEOUT, on_brokers, slow, wait_until
 from tests.support.scenarios.prefetch_scenarios import PrefetchScenarios
 
 
@@ -37,3 +39,76 @@ def test_refused_commit_keeps_the_order(server):
             committed += [int(consumer.receive(TIMEOUT).body) for _ in range(3)]
             session.commit()
     assert committed == list(range(90))
+
+
+def receive_all(consumer, count):
+    """Return the bodies, with a `*` for each failed delivery."""
+    messages = [consumer.receive(TIMEOUT) for _ in range(count)]
+    return " ".join(each.body.strip() + "*" * (each.delivery_count - 1) for each in messages)
+
+
+@on_brokers("artemis")
+@pytest.mark.parametrize("prefetch", [0, *slow(1), 1000])
+@pytest.mark.parametrize("way", ["rollback", "recover"])
+class TestWhatMayPassAReturnedMessage:
+    @pytest.fixture(autouse=True)
+    def _open(self, connection, queue, way, prefetch):
+        self.session = connection.create_session(way == "rollback", jmsish.AcknowledgeMode.CLIENT)
+        self.consumer = self.session.create_consumer(queue, prefetch=prefetch)
+        self.send = connection.create_session().create_producer(queue).send
+        self.fail = getattr(self.session, way)
+
+    def test_higher_priority(self):
+        self.send("low")
+        receive_all(self.consumer, 1)
+        self.send("high", priority=9)
+        self.fail()
+        assert receive_all(self.consumer, 2) == "high low*"
+
+    def test_successors_of_a_dead_letter(self):
+        self.send("bad")
+        for _ in range(10):
+            receive_all(self.consumer, 1)
+            self.fail()
+        for body in "abcdef":
+            self.send(body)
+        assert receive_all(self.consumer, 6) == "a b c d e f"
+
+    def test_successor_of_an_expired_message(self):
+        message = None
+        while message is None:  # On a slow machine, it can expire before its first delivery.
+            self.send("brief", time_to_live=0.2)
+            message = self.consumer.receive(1)
+        wait_until(lambda: time.time() * 1000 > message.jms_expiration + 1, "the expiry")
+        self.fail()
+        self.send("next")
+        assert receive_all(self.consumer, 1) == "next"
+
+    def test_successor_of_a_message_that_went_to_another_consumer(self, connection, queue):
+        self.send("taken")
+        receive_all(self.consumer, 1)
+        with connection.create_session().create_consumer(queue, priority=9) as other:
+            assert other.receive_no_wait() is None
+            self.fail()
+            assert receive_all(other, 1) == "taken*"
+        self.send("next")
+        assert receive_all(self.consumer, 1) == "next"
+
+    def test_nothing_passes_a_large_message_although_it_has_no_count(self):
+        for body in ("a".ljust(200_000), "b", "c".ljust(200_000), "d"):
+            self.send(body)
+        receive_all(self.consumer, 2)
+        self.fail()
+        assert receive_all(self.consumer, 4).replace("*", "") == "a b c d"
+
+
+@on_brokers("artemis")
+def test_second_consumer_gets_every_new_group_beside_an_idle_one(connection, queue):
+    session = connection.create_session()
+    producer = session.create_producer(queue)
+    producer.send("first")
+    receive_all(session.create_consumer(queue), 1)
+    second = session.create_consumer(queue)
+    for group in "abcd":
+        producer.send(group, properties={"JMSXGroupID": group})
+    assert receive_all(second, 4) == "a b c d"

@@ -1,19 +1,16 @@
-"""The redelivery workaround for Artemis."""
+"""The workarounds for Artemis. `artemis_order` has those that span a session."""
 
 from __future__ import annotations
 
-from jmsish.client.operations import Procedure
+from jmsish.client.connection import ClientConnection
 from jmsish.client.redelivery import Requeue
 from jmsish.client.vendor import Vendor
 from jmsish.client.vendors.artemis_admin import ArtemisAdmin
+from jmsish.client.vendors.artemis_order import ArtemisOrder
 
 
-class DrainTwice(Requeue):
-    """Drains again with one credit, to fetch a message that the first drain may have left behind.
-
-    Artemis can respond to a drain after it has assigned a large message to the link, but before the first frame. It
-    sends that message when it next gets credit, ahead of any that were requeued in the meantime.
-    """
+class ConfirmDrains(Requeue):
+    """Makes sure that Artemis has read a drain before messages go back."""
 
     strands_messages = True
 
@@ -23,19 +20,28 @@ class DrainTwice(Requeue):
         # outcomes and the new credit would use that credit to send a later message ahead of the returned ones.
         return self.consumer.drain.may_be_unread and not self.consumer.closing
 
-    def after_drain(self, deadline: float | None) -> Procedure[None]:
-        drain = self.consumer.drain
-        link = drain.link
-        # A closing consumer can skip this: when its link detaches, Artemis requeues that message in order.
-        if self.consumer.closing or link is None or not (link.attached and link.remote_attached):
-            return
-        if not drain.may_be_unread:
-            link.flow(1)
-            yield from drain.wait(drain.start(link), deadline)
+    def limit_prefetch(self, prefetch: int, has_sibling: bool) -> int:
+        order = self.consumer.session.deliveries.order
+        return 0 if order is not None and order.limits_prefetch(self.consumer) else prefetch
+
+
+def _wake_for_idle_consumers(connection: ClientConnection) -> None:
+    """Wake each receive or listener that may be waiting for a message that is stranded at an idle consumer."""
+    for consumer in connection.list_consumers():
+        session, order = consumer.session, consumer.session.deliveries.order
+        is_waiting = consumer.listening or consumer.waiter is not None
+        if not is_waiting or order is None or not order.has_due_fetch(consumer):
+            continue
+        consumer.wake_receiver()
+        if consumer.listening and consumer not in session.held_up_listeners:
+            session.held_up_listeners.append(consumer)
+            session.wake_dispatcher()
 
 
 VENDOR = Vendor(
-    redelivery=DrainTwice,
+    redelivery=ConfirmDrains,
+    order_keeper=ArtemisOrder,
+    on_tick=_wake_for_idle_consumers,
     queue_admin=ArtemisAdmin,
     limits_deliveries=True,
     max_counted_bytes=102_400,

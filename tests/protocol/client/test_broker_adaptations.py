@@ -5,6 +5,7 @@ import pytest
 import jmsish
 from jmsish import AcknowledgeMode
 from jmsish.client import links
+from jmsish.client.redelivery import with_delivery_count
 from jmsish.client.vendors.rabbitmq.virtual_hosts import offers_rabbitmq_mechanisms
 from jmsish.codec import encode, encode_described
 from jmsish.codec.message.decoder import ReceivedMessage
@@ -99,18 +100,15 @@ def test_rabbitmq_messages_of_a_closed_consumer_return_in_order():
     assert dispositions(peer)[0] == "failed 0-2"
 
 
-@pytest.mark.parametrize(("profile", "expected"), [("artemis", ["failed 0", "released 1"]), ("unknown", ["failed 0"])])
-def test_message_that_artemis_withholds_from_a_drain_is_requeued_too(profile, expected):
+@pytest.mark.parametrize(("profile", "expected"), [("artemis", ["m1", "m2"]), ("unknown", ["m2", "m1"])])
+def test_only_on_artemis_does_an_early_arrival_wait_for_a_returned_message(profile, expected):
     peer = Peer(profile=profile)
     session, consumer = open_consumer(peer)
     peer.enqueue(1)
     peer.receive(consumer, 1)
-    recovering = peer.begin(session.recover())
-    peer.pump()
-    peer.messages.append(message(2))  # Sent with the first credit after the response to the drain.
-    peer.take_log()
-    peer.run(recovering)
-    assert dispositions(peer) == expected
+    peer.run(session.recover())
+    peer.messages += [message(2), with_delivery_count(message(1), 1)]
+    assert [receive(peer, consumer)[0], receive(peer, consumer)[0]] == expected
 
 
 def end_drain_with_a_message(peer, steps):

@@ -143,23 +143,26 @@ class Peer:
 
     def _react(self) -> None:
         for event in self.engine.take_events():
-            kind = event[0]
-            if kind == events.OPENED:
-                self.engine.open()
-            elif kind == events.BEGUN:
-                event[1].accept_begin()
-            elif kind == events.ATTACHED:
-                self._attached(event[1])
-            elif kind == events.DETACHED and event[1].attached:
-                event[1].detach(closed=event[2], error=self.answer_close(event[1]))
-            elif kind == events.ENDED:
-                event[1].end()
-            elif kind == events.DELIVERED:
-                self._delivered(event[1], event[2])
-            elif kind == events.CLOSED:
-                self.engine.close()
+            self._on_event(event)
         for link in self.links:
             self._serve(link)
+
+    def _on_event(self, event: Any) -> None:
+        kind = event[0]
+        if kind == events.OPENED:
+            self.engine.open()
+        elif kind == events.BEGUN:
+            event[1].accept_begin()
+        elif kind == events.ATTACHED:
+            self._attached(event[1])
+        elif kind == events.DETACHED and event[1].attached:
+            event[1].detach(closed=event[2], error=self.answer_close(event[1]))
+        elif kind == events.ENDED:
+            event[1].end()
+        elif kind == events.DELIVERED:
+            self._delivered(event[1], event[2])
+        elif kind == events.CLOSED:
+            self.engine.close()
 
     def _attached(self, link: Link) -> None:
         self.answer_attach(link)

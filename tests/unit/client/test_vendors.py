@@ -28,7 +28,7 @@ def test_the_client_core_never_looks_at_a_product_name():
     [
         ({}, "Requeue"),
         ({"profile": "broker-j"}, "Requeue"),
-        ({"profile": "artemis"}, "DrainTwice"),
+        ({"profile": "artemis"}, "ConfirmDrains"),
         ({"profile": "activemq"}, "RedeliverLocally"),
         ({"profile": "activemq", "stream_threshold": 1 << 20}, "Requeue"),
         ({"profile": "rabbitmq"}, "AvoidReleases"),

@@ -1,0 +1,174 @@
+"""Which message a consumer delivers next, where the broker lets new messages overtake returned ones.
+
+A message is *awaited* from when a session returns it until that session delivers it again. The broker sends the awaited
+messages in the right order, so the rule only has to keep them ahead of the others. The first row that fits applies:
+
+    The buffer has                                        Next is                 Because
+    first a higher priority than any returned message     that message            the broker means it to be first
+    first an older message, and none can be stranded      that message            another consumer has returned it
+    no awaited message and no redelivery                  not known yet           an awaited message may be on its way
+    either of these, behind a higher priority             the higher priority     the broker means it to be first
+    either of these, behind a missing message             the earlier of the two  a missing message may be stranded
+    a failed message's twin, which has never failed       the first message       without IDs, messages can be equal
+    either of these                                       the first of them       those ahead have overtaken it
+
+A message is *stranded* if the broker has assigned it to a link, and waits for credit to send it. An awaited message is
+*missing* if it had not come back by the time of a later return. "Not known yet" lasts until the caller finds that no
+awaited message can be coming, and drops the record.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from jmsish.client.redelivery import priority_of
+from jmsish.codec import DecodeError
+from jmsish.codec.message import CREATION_TIME, bare_offset, delivery_count_of, peek_properties
+from jmsish.codec.message.sections import APPLICATION_PROPERTIES, offset_after
+
+# A fingerprint covers both ends of the bare message. Its ID and timestamp, if any, are at the start.
+_HEAD_BYTES, _TAIL_BYTES = 1024, 256
+EXCERPT_BYTES = 4096
+"""The most that is needed of a message to recognise it. That leaves room for its annotations."""
+
+
+class AwaitedMessages:
+    """The messages that a session has returned to one queue. The methods take encoded messages, or their `excerpt`.
+
+    Args:
+        ignores_bodies: Whether bodies may be streamed, so that a delivery can lack its body.
+    """
+
+    def __init__(self, ignores_bodies: bool = False) -> None:
+        self.max_stranded = 0
+        """The most messages that can be stranded ahead of the awaited ones."""
+        self.has_outcomes = False
+        """Whether a message went back by an outcome of its own, rather than by a rollback."""
+        self.selectors: set[str | None] = set()
+        """Those of the consumers that returned the messages. Under another one, older messages rightly come first."""
+        self._ignores_bodies = ignores_bodies
+        self._awaited: Counter[int] = Counter()
+        """The fingerprints, in the order in which the messages are due. Equal messages share an entry."""
+        self._missing: set[int] = set()
+        self._failed: set[int] = set()
+        self._top_priority = 0
+        self._creation_time: int | None = None
+
+    def __bool__(self) -> bool:
+        return bool(self._awaited)
+
+    def add(self, failed: Sequence[bytes], unread: Sequence[bytes]) -> None:
+        """Record a return. The application has received the `failed` messages, so they precede all others."""
+        returned = [*failed, *unread]
+        if returned and (failed or not self._awaited):
+            self._creation_time = _read_creation_time(returned[0])
+        self._top_priority = max([self._top_priority, *map(priority_of, returned)])
+        awaited = Counter(map(self._fingerprint, failed))
+        released = Counter(map(self._fingerprint, unread))
+        self._failed.update(awaited)
+        self._missing = self._awaited.keys() - released.keys() - awaited.keys()
+        # A union, because an unread message may have come back from an earlier return.
+        awaited.update(self._awaited | released)
+        self._awaited = awaited
+
+    def put_back(self, message: bytes) -> None:
+        """Await a message that was taken from the buffer, and is first in it again."""
+        self._awaited = Counter([self._fingerprint(message)]) + self._awaited
+
+    def remove(self, message: bytes) -> bool:
+        """Record that a message has left the buffer, and return whether it was awaited."""
+        key = self._fingerprint(message)
+        if key not in self._awaited:
+            return False
+        self._failed.discard(key)
+        self._awaited[key] -= 1
+        if not self._awaited[key]:
+            del self._awaited[key]
+            self._missing.discard(key)
+        return True
+
+    def is_from_latest_return(self, message: bytes) -> bool:
+        """Return whether a message went back after the last drain. Whatever that has stranded arrives before it."""
+        key = self._fingerprint(message)
+        return key in self._awaited and key not in self._missing
+
+    def choose(self, buffer: Iterable[bytes]) -> int | None:
+        """Return the index of the message to deliver next, or None if that is not known yet."""
+        ahead: list[bytes] = []
+        for message in buffer:
+            if self._is_in_order(message):
+                return self._choose_among(ahead, message) if ahead else 0
+            if not ahead and self._is_rightly_first(message):
+                return 0
+            ahead.append(message)
+        return None
+
+    def _is_in_order(self, message: bytes) -> bool:
+        """Return whether no awaited message that belongs before this one can arrive after it."""
+        key = self._fingerprint(message)
+        if key not in self._awaited:
+            return _has_failed(message)
+        return not self.max_stranded or key not in self._missing or key == next(iter(self._awaited))
+
+    def _is_rightly_first(self, message: bytes) -> bool:
+        if priority_of(message) > self._top_priority:
+            return True
+        if self.max_stranded or self._creation_time is None:
+            return False
+        created = _read_creation_time(message)
+        return created is not None and created < self._creation_time
+
+    def _choose_among(self, ahead: list[bytes], returned: bytes) -> int:
+        """Choose between a returned message and those that have arrived ahead of it."""
+        key, priority = self._fingerprint(returned), priority_of(returned)
+        for index, message in enumerate(ahead):
+            if priority_of(message) > priority:
+                return index
+            if (other := self._fingerprint(message)) in self._missing and self._precedes(other, key):
+                return index
+        # Only a small message is certain to have a delivery count.
+        is_counted = len(returned) < EXCERPT_BYTES and not self._ignores_bodies
+        if key in self._failed and is_counted and not _has_failed(returned):
+            return 0
+        return len(ahead)
+
+    def _precedes(self, key: int, other: int) -> bool:
+        return other in self._awaited and next(each for each in self._awaited if each in (key, other)) == key
+
+    def _fingerprint(self, message: bytes) -> int:
+        """Hash the part of a message that a redelivery leaves unchanged."""
+        message, start = excerpt(message), 0
+        try:
+            start = bare_offset(message)
+            if self._ignores_bodies:
+                end = offset_after(message, APPLICATION_PROPERTIES, start)
+                return hash(message[start : min(end, start + _HEAD_BYTES)])
+        except DecodeError:
+            pass
+        head = message[start : start + _HEAD_BYTES]
+        if self._ignores_bodies or len(head) < _HEAD_BYTES:
+            return hash(head)
+        return hash((head, message[-_TAIL_BYTES:]))
+
+
+def excerpt(message: bytes) -> bytes:
+    """Return as much of an encoded message as `AwaitedMessages` needs."""
+    if len(message) <= EXCERPT_BYTES:
+        return message
+    return message[: EXCERPT_BYTES - _TAIL_BYTES] + message[-_TAIL_BYTES:]
+
+
+def _has_failed(message: bytes) -> bool:
+    try:
+        return delivery_count_of(message) > 0
+    except DecodeError:
+        return False
+
+
+def _read_creation_time(message: bytes) -> int | None:
+    try:
+        (created,) = peek_properties(message, CREATION_TIME)
+    except DecodeError:
+        return None
+    return created if isinstance(created, int) and created > 0 else None

@@ -1,0 +1,292 @@
+"""Keeps a session's order on Artemis, where two races let a new message overtake returned ones.
+
+A drain can *strand* new messages on the link; see `artemis_stranding`. And a queue that has been empty delivers
+*directly*: it hands a new message straight to a consumer with credit. A rollback ends that mode, but a released or
+modified outcome does not, so a new message can land among the returned ones.
+
+    When                                                The session
+    another message arrives before the returned ones    looks ahead, until `AwaitedMessages` can choose
+    a requeue leaves a consumer without credit          fetches from it up to a returned message, and releases all
+    no message came as proof, and a sibling gets one    fetches from the idle consumer before it delivers that
+    the same, and a sibling finds the queue empty       fetches from the idle consumer, at growing intervals
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+
+from jmsish.client.awaited import EXCERPT_BYTES, AwaitedMessages, excerpt
+from jmsish.client.consumer import ClientConsumer
+from jmsish.client.held import read_group
+from jmsish.client.operations import Procedure
+from jmsish.client.redelivery import OrderKeeper
+from jmsish.client.session import ClientSession
+from jmsish.client.vendors.artemis_stranding import Deadlines, IdleConsumers, fetch_until, max_stranded, withhold_credit
+from jmsish.engine.delivery import Delivery
+from jmsish.errors import JMSError, OperationTimeoutError
+
+_MAX_SOURCES = 64
+"""The number of queues above which the session forgets what it has returned to those that it no longer reads."""
+_MAX_RECORDED = 1000
+"""After this many messages in a transaction, the delivery counts of the others must show that they were returned."""
+_UNCOUNTED_BYTES = 90_000
+"""A little less than the size above which Artemis sends no delivery count."""
+_MIN_DIRECT, _MAX_DIRECT = 2, 64
+"""How many direct deliveries in a row are allowed for. Each needs credit, so the number grows with the prefetch."""
+_MAX_PASSES = 4
+"""How often a requeue fetches from an idle consumer, if each fetch may have stranded another message."""
+
+_Message = tuple[ClientConsumer, bytes]
+
+
+class ArtemisOrder(OrderKeeper):
+    """Records what a session returns, and fetches what `AwaitedMessages` needs for its choice."""
+
+    def __init__(self, session: ClientSession) -> None:
+        self._session = session
+        self._idle = IdleConsumers(session)
+        self._awaited: dict[Hashable, AwaitedMessages] = {}
+        self._received: list[_Message] = []
+        self._last_received: dict[ClientConsumer, bytes] = {}
+        self._rolled_back: list[_Message] = []
+        self._checked_id: int | None = None
+        """The latest delivery that has waited for a fetch from the idle consumers."""
+        self._unanswered: tuple[AwaitedMessages, int | None] | None = None
+        """What the latest look ahead was for, and its link's `drain_end`, if it has timed out."""
+        self._gave_up_at: dict[ClientConsumer, int] = {}
+        """The delivery at which a consumer without prefetch has looked ahead in vain, and released what it fetched.
+
+        A redelivery delay would delay those messages, so it does not do that again until a returned one comes back.
+        """
+
+    # Recording
+
+    def on_enlisted(self, consumer: ClientConsumer, payload: bytes) -> None:
+        # Most transactions commit, so the fingerprints wait for a rollback.
+        if len(self._received) >= _MAX_RECORDED and len(payload) < _UNCOUNTED_BYTES:
+            self._last_received[consumer] = payload
+        elif len(payload) > EXCERPT_BYTES:
+            self._received.append((consumer, excerpt(payload)))
+        else:
+            self._received.append((consumer, payload))
+
+    def on_transaction_ended(self, is_rolled_back: bool) -> None:
+        if is_rolled_back:
+            self._rolled_back = [*self._received, *self._last_received.items()]
+        self._received.clear()
+        self._last_received.clear()
+
+    def on_returned(
+        self, consumers: Sequence[ClientConsumer], failed: Sequence[Delivery], unread: Sequence[Delivery]
+    ) -> None:
+        rolled_back, self._rolled_back = self._rolled_back, []
+        if self._session.closed:
+            return
+        modified = [(each.link.context, each.payload) for each in failed]
+        released = [(each.link.context, each.payload) for each in unread]
+        owners: dict[Hashable, set[ClientConsumer]] = {}
+        for consumer in {*consumers, *(owner for owner, _ in rolled_back + modified)}:
+            if not consumer.browsing:
+                owners.setdefault(consumer.source_key, set()).add(consumer)
+        for source, group in owners.items():
+            awaited = self._awaited.pop(source, None)
+            if awaited is None:
+                awaited = AwaitedMessages(self._session.connection.options.stream_threshold is not None)
+            awaited.add(_select(rolled_back + modified, group), _select(released, group))
+            awaited.has_outcomes |= any(owner in group for owner, _ in modified + released)
+            awaited.selectors.update(owner.selector for owner in group)
+            awaited.max_stranded = max(map(max_stranded, group))
+            if awaited and (awaited.has_outcomes or awaited.max_stranded):
+                self._awaited[source] = awaited
+        if len(self._awaited) > _MAX_SOURCES:
+            for source in list(self._awaited)[:-_MAX_SOURCES]:
+                if not self._session.consumers_of([source]):
+                    del self._awaited[source]
+
+    def on_put_back(self, consumer: ClientConsumer, delivery: Delivery) -> None:
+        if awaited := self._awaited.get(consumer.source_key):
+            awaited.put_back(delivery.payload)
+
+    # The end of a requeue
+
+    def free_stranded(self, consumers: Sequence[ClientConsumer], deadline: float | None) -> Procedure[None]:
+        for consumer in consumers:
+            # The commit, rollback or close has succeeded, and the next call reports a lasting failure.
+            with suppress(JMSError):
+                yield from self._free_if_idle(consumer, deadline)
+            if consumer.closed or self._session.has_sibling(consumer):
+                # A consumer that has delivered nothing has begun no order, and one without prefetch was only polling.
+                self._idle.watch(consumer, blocks_order=bool(consumer.delivered_count and consumer.prefetch))
+
+    def _free_if_idle(self, consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
+        link, buffer = consumer.link, consumer.buffer
+        if link is None or buffer or not self._must_free(consumer):
+            return
+
+        def has_proof() -> bool:
+            awaited = self._awaited.get(consumer.source_key)
+            return awaited is not None and any(awaited.is_from_latest_return(each.payload) for each in buffer)
+
+        for _ in range(_MAX_PASSES):
+            if consumer.link is not link or not link.drained_credit:
+                return
+            # If nothing was returned, the first arrival goes back to serve as the next pass's proof.
+            limit = link.drained_credit if consumer.source_key in self._awaited else 1
+            drain_end = link.drain_end
+            try:
+                yield from fetch_until(consumer, has_proof, limit, lambda: deadline)
+                if not buffer:
+                    return
+                if link.drain_end == drain_end and has_proof():
+                    link.drain_end = None
+            finally:
+                if buffer:
+                    self._session.deliveries.return_to_broker([consumer])
+
+    def _must_free(self, consumer: ClientConsumer) -> bool:
+        """Return whether the consumer's next credit may never come, or it cannot look ahead when that does."""
+        if consumer.browsing or consumer.link_replaced or consumer.link is None:
+            return False
+        if consumer.closing:  # If its link is about to detach, Artemis requeues the stranded messages in order.
+            return bool(consumer.unsettled or consumer.in_transaction) and consumer.source_key is not consumer
+        return not consumer.prefetch or self._session.has_sibling(consumer) or bool(consumer.link.stream_threshold)
+
+    def limits_prefetch(self, consumer: ClientConsumer) -> bool:
+        return bool(self._idle.watched and self._idle.list_blockers(consumer))
+
+    def on_link_ended(self, consumer: ClientConsumer) -> None:
+        self._gave_up_at.pop(consumer, None)
+        if self._idle.watched.pop(consumer, None) is not None:
+            self._session.connection.needs_credit.update(self._session.consumers_of([consumer.source_key]))
+
+    # Before a delivery
+
+    def admit_next(self, consumer: ClientConsumer) -> bool:
+        if not (self._awaited or self._idle.watched) or consumer.browsing:
+            return True
+        buffer, source = consumer.buffer, consumer.source_key
+        if self._list_blockers(consumer):
+            return False
+        if (awaited := self._awaited.get(source)) is None:
+            return True
+        # A shared consumer has no call in which it could look ahead.
+        if awaited.selectors != {consumer.selector} or consumer.is_shared or buffer[0].is_presettled:
+            del self._awaited[source]
+            return True
+        if not _move_next_to_front(consumer, awaited):
+            return False
+        if awaited.remove(buffer[0].payload) and self._gave_up_at.get(consumer) != buffer[0].id:
+            self._gave_up_at.pop(consumer, None)
+        if not awaited:
+            del self._awaited[source]
+        return True
+
+    def _list_blockers(self, consumer: ClientConsumer) -> list[ClientConsumer]:
+        if not self._idle.watched or consumer.buffer[0].id == self._checked_id:
+            return []
+        return self._idle.list_blockers(consumer)
+
+    def find_next(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
+        deadlines = partial(self._session.connection.request_deadline, at_most)
+        if blockers := self._list_blockers(consumer):
+            first = consumer.buffer[0]
+            if first.stream is None and read_group(consumer, first) is None:
+                yield from self._fetch_from_idle(consumer, blockers, deadlines)
+            else:  # A fetch would tie a new group to the idle consumer, or wait behind an unread body.
+                for blocker in blockers:
+                    self._idle.unblock(blocker)
+            self._checked_id = first.id
+        elif (awaited := self._awaited.get(consumer.source_key)) is not None:
+            yield from self._look_ahead(consumer, awaited, deadlines)
+
+    def _look_ahead(self, consumer: ClientConsumer, awaited: AwaitedMessages, deadlines: Deadlines) -> Procedure[None]:
+        """Fetch an awaited message, or drop the record if all have expired, are delayed or have gone elsewhere."""
+        link, buffer = consumer.link, consumer.buffer
+        assert link is not None
+        unanswered, self._unanswered = self._unanswered, None
+        # Otherwise, a broker that is slower than every receive's timeout would stop the consumer.
+        has_late_answer = unanswered is not None and unanswered[0] is awaited and unanswered[1] != link.drain_end
+        may_be_delayed = consumer in self._gave_up_at and not (consumer.prefetch or awaited.max_stranded)
+        if has_late_answer or may_be_delayed or consumer.drain.future is not None:
+            del self._awaited[consumer.source_key]
+            return
+
+        def is_found() -> bool:
+            # Nothing can follow a streamed message until it has been read.
+            return consumer.closing or not buffer or not buffer[-1].complete or _move_next_to_front(consumer, awaited)
+
+        requested, limit = len(buffer) + link.credit, _search_limit(consumer, awaited)
+        with withhold_credit(consumer):
+            try:
+                yield from fetch_until(consumer, is_found, limit, deadlines)
+            except OperationTimeoutError:
+                self._unanswered = (awaited, link.drain_end)
+                raise
+            if consumer.link is not link or consumer.closing:
+                return
+            if is_given_up := not _move_next_to_front(consumer, awaited):
+                self._awaited.pop(consumer.source_key, None)
+            # A consumer without prefetch may keep only what it has asked for.
+            if not consumer.prefetch and len(buffer) > requested and buffer[-1].complete:
+                first = buffer.popleft()
+                self._session.deliveries.return_to_broker([consumer])
+                consumer.put_back(first)
+                if is_given_up:
+                    self._gave_up_at[consumer] = first.id
+        if not consumer.prefetch:
+            consumer.ask_for(requested)
+
+    # Before a wait
+
+    def has_due_fetch(self, consumer: ClientConsumer) -> bool:
+        if not (self._idle.watched or self._session.shared_sources):
+            return False
+        return bool(self._idle.list_due(consumer) or self._list_detaching(consumer))
+
+    def _list_detaching(self, consumer: ClientConsumer) -> list[ClientConsumer]:
+        return [each for each in self._idle.list_blockers(consumer) if each.link is not None and not each.link.attached]
+
+    def fetch_due(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
+        deadlines = partial(self._session.connection.request_deadline, at_most)
+        for closed in self._list_detaching(consumer):
+            yield closed.ended, deadlines()
+        # While the queue has messages, a fetch from an idle consumer would only take one of those.
+        try:
+            if self._idle.list_due(consumer) and not (yield from consumer.fetch(deadlines())):
+                yield from self._fetch_from_idle(consumer, self._idle.list_due(consumer), deadlines)
+        finally:
+            consumer.replenish()
+
+    def _fetch_from_idle(
+        self, reader: ClientConsumer, idle: list[ClientConsumer], deadlines: Deadlines
+    ) -> Procedure[None]:
+        # The failure of an idle consumer is not the reader's.
+        with suppress(JMSError):
+            for consumer in idle:
+                yield from self._idle.fetch(consumer, deadlines, is_quiet=not reader.buffer)
+                # Only the broker knows whether this message or the reader's is the older, so both go back.
+                if consumer.buffer:
+                    yield from self._session.requeue([consumer, reader], deadlines())
+
+
+def _select(messages: list[_Message], owners: set[ClientConsumer]) -> list[bytes]:
+    return [payload for owner, payload in messages if owner in owners]
+
+
+def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages) -> int:
+    """Return the number of arrivals among which an awaited message must be, if the queue has one."""
+    return awaited.max_stranded + min(_MIN_DIRECT + consumer.prefetch, _MAX_DIRECT) + 1
+
+
+def _move_next_to_front(consumer: ClientConsumer, awaited: AwaitedMessages) -> bool:
+    """Make the message to deliver next the first in the buffer. Return False if that message is not known yet."""
+    buffer = consumer.buffer
+    index = awaited.choose(each.payload for each in islice(buffer, _search_limit(consumer, awaited)))
+    if index:
+        delivery = buffer[index]
+        del buffer[index]
+        buffer.appendleft(delivery)
+    return index is not None

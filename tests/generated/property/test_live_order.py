@@ -1,0 +1,95 @@
+"""Random session calls keep the order, although a message may arrive between any two frames, or in Artemis's races."""
+
+import os
+import random
+from collections import Counter
+
+import pytest
+
+from jmsish import AcknowledgeMode
+from tests.support.protocol.racing_peer import RacingPeer
+
+SEEDS = int(os.environ.get("JMSISH_ORDER_SEEDS", "150"))
+STEPS = {"receive": 10, "send": 1, "commit": 3, "fail": 4, "reopen": 1, "switch": 1}
+
+
+class Program:
+    """Reads from the newest of up to two consumers. The next message must always be the oldest that is not held."""
+
+    def __init__(self, seed):
+        self.random = random.Random(seed)
+        choose = self.random.choice
+        self.peer = RacingPeer(**choose([{}, {"cancel_on_commit": "always"}]))
+        self.session = self.peer.session(choose([AcknowledgeMode.TRANSACTED, AcknowledgeMode.CLIENT]))
+        self.prefetch, self.rate = choose([0, 1, 2, 5, 1000]), choose([0.1, 0.3, 0.6])
+        self.consumers = [self.peer.consumer(self.session, self.prefetch)]
+        self.done, self.held, self.failures, self.direct = 0, 0, Counter(), 0
+        self.peer.race = self.race
+
+    def race(self, moment):
+        is_far_ahead = self.peer.sent > self.done + self.held + 8
+        if is_far_ahead or self.random.random() > (self.rate / 5 if moment == "frame" else self.rate):
+            return 0
+        if moment == "credit":
+            # The client allows for only so many direct deliveries ahead of a returned message.
+            self.direct += 1
+            return int(self.direct <= 2)
+        return self.random.choice([1, 1, 4])
+
+    def send(self):
+        self.peer.send(self.random.randint(1, 3))
+
+    def receive(self):
+        expected = self.done + self.held + 1
+        if self.peer.sent < expected:
+            self.peer.send()
+        self.peer.core.now += 3600  # Every fetch from an idle consumer is due.
+        delivery = self.peer.run(self.consumers[-1].receive(None, wait=self.random.random() < 0.7))
+        assert delivery is not None
+        assert int(delivery.context.body) == expected
+        assert delivery.context.delivery_count == 1 + self.failures[expected]
+        self.held += 1
+        if self.peer.sent == expected:
+            self.direct = 0
+
+    def commit(self):
+        if self.session.controller is None:
+            self.session.deliveries.acknowledge(None)
+        else:
+            self.peer.run(self.session.commit())
+        self.done, self.held = self.done + self.held, 0
+
+    def fail(self):
+        self.peer.run(self.session.recover() if self.session.controller is None else self.session.rollback())
+        self.failures.update(range(self.done + 1, self.done + self.held + 1))
+        self.held = 0
+
+    def reopen(self):
+        if len(self.consumers) == 1:
+            self.peer.run(self.consumers.pop().close())
+            self.consumers.append(self.peer.consumer(self.session, self.prefetch))
+
+    def switch(self):
+        if len(self.consumers) == 2:
+            self.peer.run(self.consumers.pop().close())
+        else:
+            self.receive()
+            self.commit()
+            self.consumers.append(self.peer.consumer(self.session, self.prefetch))
+
+    def run(self):
+        for step in self.random.choices(list(STEPS), list(STEPS.values()), k=40):
+            self.peer.log.append(step.upper())
+            getattr(self, step)()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, SEEDS, 50))
+def test_messages_are_received_in_order_and_only_failures_are_counted(first):
+    for seed in range(first, first + 50):
+        program = Program(seed)
+        try:
+            program.run()
+        except AssertionError:
+            print(f"{seed=} {program.prefetch=}", *program.peer.log, sep=", ")
+            raise

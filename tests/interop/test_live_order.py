@@ -1,0 +1,144 @@
+"""Commit, rollback, recover and close keep the order on Artemis, while a sender stays just ahead of the consumer."""
+
+import os
+import uuid
+from collections import Counter
+
+import pytest
+
+import jmsish
+from jmsish import AcknowledgeMode
+from tests.interop.support import on_brokers, slow
+from tests.support.jms import api as api_module
+from tests.support.live_sender import LiveSender
+
+ROUNDS = int(os.environ.get("JMSISH_ORDER_ROUNDS", "30"))
+"""The number of rounds of five messages in each test. `tox -e order` raises it."""
+STUCK_SECONDS = float(os.environ.get("JMSISH_ORDER_STUCK_SECONDS", "60"))
+"""A message that takes longer counts as stuck."""
+
+pytestmark = [on_brokers("artemis"), pytest.mark.timeout(700 + ROUNDS)]
+
+
+@pytest.fixture(params=["sync-native", *slow("aio-native", "sync-proton", "aio-proton")])
+def api(request, monkeypatch):
+    name, engine = request.param.split("-")
+    if engine == "proton":
+        pytest.importorskip("proton", reason="needs the proton extra")
+    monkeypatch.setenv("JMSISH_ENGINE", engine)
+    monkeypatch.setattr(api_module, "HANG_TIMEOUT", 600 + ROUNDS)
+    return {"sync": api_module.SyncApi, "aio": api_module.AioApi}[name]("tcp")
+
+
+class Rounds:
+    """Each way receives five messages, of which the first `FAILED[way]` fail once."""
+
+    def __init__(self, api, session, source, prefetch):
+        self.api, self.session, self.source, self.prefetch = api, session, source, prefetch
+        self.faults = Counter()
+
+    async def open(self):
+        if isinstance(self.source, jmsish.Topic):
+            return await self.session.create_shared_durable_consumer(
+                self.source, self.source.name, prefetch=self.prefetch
+            )
+        return await self.session.create_consumer(self.source, prefetch=self.prefetch)
+
+    async def receive(self, count, consumer=None):
+        for _ in range(count):
+            message = await (consumer or self.consumer).receive(STUCK_SECONDS)
+            if message is None:
+                self.faults["stuck"] += 1
+                await self.session.commit()  # This detaches a closed consumer.
+                message = await self.consumer.receive(STUCK_SECONDS)
+            self.received.append(message)
+
+    async def rollback(self):
+        await self.receive(3)
+        await self.session.rollback()
+        await self.receive(5)
+
+    async def recover(self):
+        await self.receive(3)
+        await self.session.recover()
+        await self.receive(5)
+        await self.received[-1].acknowledge()
+
+    async def commit_always(self):
+        for count in (1, 1, 3):
+            await self.session.commit()
+            await self.receive(count)
+
+    async def second_consumer(self):
+        await self.receive(1)
+        await self.session.commit()
+        second = await self.open()
+        await self.receive(4, second)
+        await self.session.commit()
+        await second.close()
+
+    async def nothing_to_release(self):
+        await self.receive(1)
+        await self.session.commit()
+        self.sender.start(self.unsent)
+        second = await self.open()
+        await self.receive(4, second)
+        await self.session.commit()
+        await second.close()
+
+    async def close_before_commit(self):
+        await self.receive(2)
+        await self.consumer.close()
+        self.consumer = await self.open()
+        await self.receive(1)
+        await self.session.commit()
+        await self.receive(2)
+
+    async def listener(self):
+        self.awaited_calls += 6
+        await self.calls.wait_for_count(self.awaited_calls)
+
+    def on_message(self, message):
+        self.received.append(message)
+        is_first = len(self.received) == 1
+        self.calls.add(message)
+        if is_first:
+            raise RuntimeError("the first call of each round fails")
+
+    async def run(self, way, sender):
+        self.sender, self.consumer = sender, await self.open()
+        if way == "listener":
+            self.calls, self.awaited_calls = self.api.log(), 0
+            self.consumer.listener = self.on_message
+        failed = FAILED.get(way, 0)
+        for start in range(0, 5 * ROUNDS, 5):
+            bodies, self.received = [str(start + offset) for offset in range(5)], []
+            early = 1 if way == "nothing_to_release" else 5
+            sender.start(bodies[:early])
+            self.unsent = bodies[early:]
+            await getattr(self, way)()
+            if self.session.transacted:
+                await self.session.commit()
+            if [message.body for message in self.received] != bodies[:failed] + bodies:
+                self.faults["reordered"] += 1
+            elif [message.delivery_count for message in self.received[failed:]] != [2] * failed + [1] * (5 - failed):
+                self.faults["miscounted"] += 1
+
+
+FAILED = {"rollback": 3, "recover": 3, "listener": 1}
+MODES = {"recover": AcknowledgeMode.CLIENT, "listener": AcknowledgeMode.AUTO}
+WAYS = [*FAILED, "commit_always", "second_consumer", "nothing_to_release", "close_before_commit"]
+
+
+@pytest.mark.parametrize("setup", ["queue-1000", *slow("queue-1", "queue-0", "subscription-10")])
+@pytest.mark.parametrize("way", WAYS)
+async def test_no_message_is_reordered_stuck_or_miscounted(api, server, way, setup):
+    kind, prefetch = setup.split("-")
+    source = server.create_queue() if kind == "queue" else jmsish.Topic(uuid.uuid4().hex)
+    options = {"cancel_on_commit": "always"} if way == "commit_always" else {}
+    connection = await api.connect(server.url, **options)
+    session = await connection.create_session(acknowledge_mode=MODES.get(way, AcknowledgeMode.TRANSACTED))
+    rounds = Rounds(api, session, source, int(prefetch))
+    with LiveSender(server.url, source) as sender:
+        await rounds.run(way, sender)
+    assert dict(rounds.faults) == {}

@@ -1,0 +1,218 @@
+"""The two races of Artemis, frame by frame: a drain strands a message, and a direct delivery passes returned ones."""
+
+import pytest
+
+from jmsish import AcknowledgeMode, MessageFormatError, OperationTimeoutError
+from jmsish.client.vendors import artemis_order
+from tests.support.protocol.racing_peer import RacingPeer
+
+CLIENT, AUTO = AcknowledgeMode.CLIENT, AcknowledgeMode.AUTO
+
+
+def start(mode=AcknowledgeMode.TRANSACTED, prefetch=10, sent=2, **options):
+    """Return a peer, a session and a consumer that has received message 1."""
+    peer = RacingPeer(**options)
+    session = peer.session(mode)
+    consumer = peer.consumer(session, prefetch)
+    peer.send(sent)
+    assert receive(peer, consumer, 1) == "1"
+    peer.is_direct = True
+    peer.take_log()
+    return peer, session, consumer
+
+
+def describe(delivery):
+    return "none" if delivery is None else delivery.context.body + "*" * (delivery.context.delivery_count - 1)
+
+
+def receive(peer, consumer, count):
+    return " ".join(describe(peer.run(consumer.receive(peer.core.now))) for _ in range(count))
+
+
+def test_stranded_messages_follow_a_rollback_at_no_cost():
+    peer, session, consumer = start()
+    peer.script(drain=[2])
+    peer.run(session.rollback())
+    assert peer.take_log() == ["drain", "rollback", "declare", "released 1", "credit 10"]
+    assert receive(peer, consumer, 4) == "1* 2 3 4"
+    assert "drain" not in peer.take_log()
+
+
+def test_commit_writes_only_its_discharge():
+    peer, session, _ = start()
+    peer.run(session.commit())
+    assert peer.take_log() == ["commit", "declare"]
+
+
+def test_direct_delivery_is_released_by_a_consumer_without_prefetch():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.run(session.recover())
+    peer.script(credit=[1])
+    assert receive(peer, consumer, 1) == "1*"
+    assert peer.take_log() == ["failed 0", "credit 1", "drain", "released 1"]
+    assert receive(peer, consumer, 2) == "2 none"
+
+
+def test_direct_delivery_among_the_returned_messages_follows_them():
+    peer, session, consumer = start(CLIENT, prefetch=1)
+    peer.script(credit=[0, 1])
+    peer.run(session.recover())
+    assert receive(peer, consumer, 3) == "1* 2 3"
+
+
+def test_listener_gets_its_failed_message_before_a_stranded_one():
+    peer, session, consumer = start(AUTO, prefetch=1)
+    consumer.set_listening(True)
+    assert describe(session.next_for_listener()[1]) == "2"
+    peer.script(drain=[1])
+    peer.run(session.listener_failed())
+    assert session.next_for_listener() is None
+    peer.run(session.restore_listener_order())
+    assert describe(session.next_for_listener()[1]) == "2*"
+
+
+def test_long_transaction_is_redelivered_ahead_of_a_stranded_message(monkeypatch):
+    monkeypatch.setattr(artemis_order, "_MAX_RECORDED", 1)
+    peer, session, consumer = start(sent=4)
+    receive(peer, consumer, 3)
+    peer.script(drain=[1])
+    peer.run(session.rollback())
+    assert receive(peer, consumer, 5) == "1* 2* 3* 4* 5"
+
+
+@pytest.mark.parametrize("prefetch", [0, 1, 10])
+@pytest.mark.parametrize("backlog", [1, 2, 30])
+def test_delivery_goes_on_if_the_returned_message_stays_away(prefetch, backlog):
+    peer, session, consumer = start(CLIENT, prefetch, sent=1)
+    peer.requeues = lambda entry: entry.number != 1
+    peer.run(session.recover())
+    peer.send(backlog)
+    assert receive(peer, consumer, backlog).split() == [str(2 + each) for each in range(backlog)]
+
+
+def test_redelivery_delay_does_not_delay_good_messages_at_every_recover():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=20)
+    peer.requeues = lambda entry: False
+    peer.run(session.recover())
+    receive(peer, consumer, 1)
+    peer.take_log()
+    for _ in range(3):
+        peer.run(session.recover())
+        receive(peer, consumer, 2)
+    assert [line for line in peer.take_log() if line.startswith("released")] == []
+
+
+def hold_an_arrival_while_the_broker_is_silent():
+    peer, session, consumer = start(sent=1)
+    peer.requeues = lambda entry: False
+    peer.run(session.rollback())
+    peer.send()
+    peer.answers_drains = False
+    return peer, consumer
+
+
+def test_timed_receive_ends_on_a_silent_broker_and_uses_its_late_answer():
+    peer, consumer = hold_an_arrival_while_the_broker_is_silent()
+    assert receive(peer, consumer, 1) == "none"
+    peer.links[0].drain = True
+    peer.links[0].drained()
+    peer.pump()
+    assert receive(peer, consumer, 1) == "2"
+
+
+def test_poll_reports_a_silent_broker():
+    peer, consumer = hold_an_arrival_while_the_broker_is_silent()
+    with pytest.raises(OperationTimeoutError):
+        peer.run(consumer.receive(None, wait=False))
+
+
+def test_close_ends_a_look_ahead_and_releases_the_held_message():
+    peer, consumer = hold_an_arrival_while_the_broker_is_silent()
+    peer.answers_drains, peer.requeues = True, lambda entry: True
+    receiving = peer.begin(consumer.receive(None))
+    peer.run(consumer.close())
+    assert peer.run(receiving) is None
+    assert [(entry.number, entry.failures) for entry in peer.queue] == [(2, 0)]
+
+
+def test_message_of_another_type_stays_ahead_of_the_returned_ones():
+    def refuse(delivery):
+        raise MessageFormatError("another type")
+
+    peer, session, consumer = start(AUTO, sent=3)
+    peer.run(session.requeue([consumer], None))
+    with pytest.raises(MessageFormatError):
+        peer.run(consumer.receive(None, read=refuse))
+    assert receive(peer, consumer, 2) == "2 3"
+
+
+def test_first_consumer_frees_stranded_messages_for_a_second():
+    peer, session, _ = start()
+    peer.run(session.commit())
+    peer.script(drain=[3])
+    second = peer.consumer(session)
+    assert [entry.number for entry in peer.queue] == [2, 3, 4, 5]
+    assert receive(peer, second, 4) == "2 3 4 5"
+
+
+def strand_without_proof(closes_first=False):
+    """Return a second consumer, while message 2 is stranded at the first, which had nothing to release."""
+    peer, session, first = start(sent=1)
+    peer.script(drain=[0, 1])
+    peer.run(first.close() if closes_first else session.commit())
+    second = peer.consumer(session)
+    assert len(peer.stranded[peer.links[0]]) == 1
+    return peer, session, second
+
+
+@pytest.mark.parametrize("closes_first", [False, True])
+@pytest.mark.parametrize(("later", "expected"), [(0, "2 none none"), (2, "2 3 4")])
+def test_second_consumer_gets_what_was_stranded_without_proof(closes_first, later, expected):
+    peer, _, second = strand_without_proof(closes_first)
+    peer.send(later)
+    assert receive(peer, second, 3) == expected
+
+
+def test_successor_prefetches_only_once_the_closed_consumer_has_detached():
+    peer, session, second = strand_without_proof(closes_first=True)
+    peer.send(2)
+    peer.run(session.commit())
+    assert len(second.buffer) == 3
+    assert receive(peer, second, 3) == "2 3 4"
+
+
+def test_waiting_receive_fetches_again_from_the_idle_consumer():
+    peer, _, second = strand_without_proof()
+    stranded = peer.stranded.pop(peer.links[0])
+    assert receive(peer, second, 1) == "none"
+    peer.stranded[peer.links[0]] = stranded
+    receiving = peer.begin(second.receive(None))
+    peer.core.tick(peer.core.now + 1)
+    assert second.waiter is None
+    assert describe(peer.run(receiving)) == "2"
+
+
+def test_listener_gets_what_was_stranded_without_proof():
+    peer, session, second = strand_without_proof()
+    second.set_listening(True)
+    peer.core.tick(peer.core.now + 1)
+    peer.run(session.restore_listener_order())
+    assert describe(session.next_for_listener()[1]) == "2"
+
+
+def test_receive_gets_what_the_poll_of_a_sibling_has_stranded():
+    peer, session, first = start(prefetch=0, sent=1)
+    second = peer.consumer(session, 0)
+    peer.script(drain=[1])
+    assert receive(peer, first, 1) == "none"
+    receiving = peer.begin(second.receive(None))
+    peer.core.tick(peer.core.now + 1)
+    assert describe(peer.run(receiving)) == "2"
+
+
+def test_idle_consumer_is_offered_no_message_group():
+    peer, session, _ = start(sent=1)
+    second = peer.consumer(session)
+    peer.send(3, group="a")
+    assert receive(peer, second, 3) == "2 3 4"
+    assert [line for line in peer.take_log() if line.startswith("released")] == []
