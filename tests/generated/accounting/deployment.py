@@ -106,7 +106,8 @@ class Deployment:
         if features.groups == "hot" or (features.groups and inherits_groups):
             return math.inf  # a group stays with its consumer
         if size := features.list_size:
-            return size + (size - 1)  # the unit's prefetch, and the rest of its list
+            # The unit's prefetch, the rest of its list, and the retries that wait for the list.
+            return size + (size - 1) + size * (features.retry == "requeue")
         # Units give back what an automatic batch has read ahead, except on Classic, where only a close could do that.
         is_given_back = isinstance(features.batch_size, str) and not self._is_classic
         yields_to_others = features.concurrency > 1 and (features.batch_size == 1 or is_given_back)

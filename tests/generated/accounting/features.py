@@ -23,6 +23,7 @@ FEATURES = {
     "prefetch": (None, 0),
     "list_size": (None, 3, 20),
     "list_wait": (0, 0.05),
+    "failure": ("raise", "fail"),
     "workers": (1, 2),
     "groups": (False, True, "hot"),
     "middleware": (None, "retry-outside", "retry-inside", "catch-inside", "fail-outside", "twice-outside"),
@@ -53,7 +54,7 @@ FEATURES = {
 }
 
 _NOT_FOR_LISTS = {
-    **{name: FEATURES[name][1:] for name in ("typed", "output", "retry", "batch_size", "concurrency", "prefetch")},
+    **{name: FEATURES[name][1:] for name in ("typed", "output", "batch_size", "concurrency", "prefetch")},
     "incident": ["session_limit"],  # it needs several units and a reply
     "back_pressure": FEATURES["back_pressure"][1:],  # a list sends through the outbox, so only the relay meets it
 }

@@ -68,6 +68,7 @@ class Ledger:
         self.endings = {}  # good items whose first call ends the inbox's transaction, with "commit" or "rollback"
         self.problems = []  # what handlers and hooks saw, since they cannot fail the test themselves
         self._ended = set()
+        self._overtaken = set()
         self._running = Counter()
         self._attempts = {}
         self._numbers, self._lock = itertools.count(1), threading.Lock()
@@ -83,6 +84,12 @@ class Ledger:
             if is_alone:
                 self.calls[item] = count
             return next(self._numbers), count
+
+    def record_reported_failure(self, item, count):
+        """Count a call that has passed the item to `context.fail`. The rest of that call overtakes the item."""
+        with self._lock:
+            self.calls[item] = max(self.calls[item], count)
+            self._overtaken.add(item)
 
     def take_ending(self, items):
         """Return whether the call for these items must end the inbox's transaction. A commit affects all of them."""
@@ -170,7 +177,7 @@ class Ledger:
         for service, group in itertools.product(self.services, range(groups)):
             items = [Item(service, name) for name in self.events]
             items = [each for each in items if each.order % groups == group and each in self.outputs]
-            items = [each for each in items if each not in self.dead]
+            items = [each for each in items if each not in self.dead and each not in self._overtaken]
             handled = sorted(items, key=lambda item: min(self.outputs[item]))
             assert handled == items, f"events were reordered: {handled}"
 

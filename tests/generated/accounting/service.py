@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -105,7 +106,7 @@ class Service:
                 for _, item, number, _ in calls if self.database is not None else ():
                     self.database.record(context, item, number, partial(self._after_commit, number, item))
                 if self.system.sends_directly:
-                    return self._finish_directly(calls)
+                    return self._finish_directly(context, calls)
                 return self._finish(context, calls)
 
         async def handle_async(body: body_type, context):
@@ -119,7 +120,7 @@ class Service:
                 for _, item, number, _ in calls if self.database is not None else ():
                     await self.database.record_async(context, item, number, partial(self._after_commit, number, item))
                 if self.system.sends_directly:
-                    return await asyncio.to_thread(self._finish_directly, calls)
+                    return await asyncio.to_thread(self._finish_directly, context, calls)
                 return self._finish(context, calls)
 
         worker.listener(
@@ -144,10 +145,14 @@ class Service:
 
     def _begin(self, body, context):
         messages = context.messages
+        if self.features.failure == "fail" and not self.system.sends_directly:
+            with suppress(jmsish.IllegalStateError):
+                context.fail(0, KeyError())
+                self.ledger.problems.append("context.fail was accepted under the inbox, or without a list")
         if size := self.features.list_size:
             if not 0 < len(body) == len(messages) <= size:
                 self.ledger.problems.append(f"a list had {len(body)} bodies and {len(messages)} messages")
-            if len(messages) > 1 and (context.attempt > 1 or any(each.delivery_count > 1 for each in messages)):
+            if len(messages) > 1 and (context.attempt > 1 or any(map(_has_been_tried, messages))):
                 self.ledger.problems.append("a retry or a redelivery was not alone")
         return [self._begin_item(context, message, is_alone=len(messages) == 1) for message in messages]
 
@@ -203,11 +208,18 @@ class Service:
                 return reply
         return "for a requester that has gone" if item.is_event and not self.features.list_size else None
 
-    def _finish_directly(self, calls):
+    def _finish_directly(self, context, calls):
         """Finish a list without the inbox. Its handler must be atomic, so every failure precedes the first effect."""
-        for call in calls:
-            self._meet_fate(call.item, call.count)
-        for call in calls:
+        for index, call in enumerate(calls):
+            try:
+                self._meet_fate(call.item, call.count)
+            except Exception as error:
+                # Middleware can catch only what is raised.
+                if self.features.failure == "raise" or isinstance(error, Caught):
+                    raise
+                context.fail(index, error)
+                self.ledger.record_reported_failure(call.item, call.count)
+        for call in [call for index, call in enumerate(calls) if index not in context.failed]:
             for properties, options in self._list_lines(call.item):
                 self.system.template.send(self.lines_queue, json={}, properties=properties, **options)
             self.system.direct_outputs.append((call.item, call.number))
@@ -247,6 +259,10 @@ class Service:
             context.send(destination, message, properties=properties, **options)
         else:
             self.database.send(context, destination, message, properties=properties, **options)
+
+
+def _has_been_tried(message):
+    return message.delivery_count > 1 or "jmsish_retry_attempts" in message.properties
 
 
 def _retry(context, call_next):

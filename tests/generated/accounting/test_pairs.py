@@ -22,6 +22,12 @@ TESTED = [Features(**vars(each) | {"back_pressure": None}) for each in TESTED] +
     Features(**SHARED | {"successor": "lines", "back_pressure": "slow_stop"}),
     Features(**SHARED | {"successor": "events", "back_pressure": "paused_message", "api": "coroutines"}),
 ]
+# `context.fail` takes effect only in a list without the inbox, which no pair selects either.
+REPORTING = PLAIN | {"list_size": 20, "list_wait": 0.05, "failure": "fail", "workers": 2}
+TESTED += [
+    Features(**REPORTING | {"faults": "restarts"}),
+    Features(**REPORTING | {"faults": "cuts", "retry": "requeue", "api": "coroutines"}),
+]
 QUICK = [each for each in TESTED if not (each.storm or each.incident)][:1]  # the others are marked as slow
 
 
