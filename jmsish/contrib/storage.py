@@ -105,6 +105,13 @@ class Backlog(NamedTuple):
         return Backlog(self.rows + rows, self.set_aside + set_aside, oldest)
 
 
+class Expired(NamedTuple):
+    """How many inbox records a batch has deleted, and the expiry time up to which it has looked."""
+
+    records: int
+    until: int
+
+
 class Storage(Protocol):
     """One connection to the tables, outside the application's pool. It belongs to the thread that calls ``connect``.
 
@@ -162,8 +169,8 @@ class Storage(Protocol):
     def read_backlog(self, limit: int | None) -> Backlog:
         """Count the first ``limit`` ordinary rows and as many due ones, or all."""
 
-    def expire_inbox(self, now: int, limit: int) -> int:
-        """Delete up to ``limit`` expired inbox records, and return their number."""
+    def expire_inbox(self, since: int, now: int, limit: int) -> Expired:
+        """Delete the first ``limit`` inbox records that have expired at or after ``since``."""
 
     def disconnect(self) -> None:
         """Restore the connection's settings, and close it."""

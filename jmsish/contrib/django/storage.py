@@ -14,12 +14,14 @@ from django.db.models.functions import Length
 from jmsish.contrib.delayed_rows import FIRST_ORDINARY_ID, MARK, OLD_REFUSAL, create_assignments, last_due_id
 from jmsish.contrib.django.models import InboxRecord, OutboxMessage, OutboxState
 from jmsish.contrib.django.sql import ConnectionSQL
+from jmsish.contrib.relay.expiry import ExpiryByPosition
 from jmsish.contrib.relay.server_settings import create_server_settings
 from jmsish.contrib.sql import find_table_without_transactions
 from jmsish.contrib.storage import (
     FORMAT,
     Backlog,
     Deadlines,
+    Expired,
     Identities,
     Row,
     Selection,
@@ -71,6 +73,7 @@ class ModelStorage:
         connection.settings_dict = {**connection.settings_dict, "OPTIONS": options}
         self._cleanup.callback(connection.close)
         connection.ensure_connection()
+        self._expiry = ExpiryByPosition(ConnectionSQL(connection))
         self._settings = create_server_settings(ConnectionSQL(connection), deadlines)
         self._cleanup.callback(self._settings.restore)
         self._settings.apply()
@@ -187,10 +190,16 @@ class ModelStorage:
         counts = rows.aggregate(rows=Count("*"), waiting=Count("value"), lowest=Min("value"))
         return counts["rows"], counts["rows"] - counts["waiting"], counts["lowest"]
 
-    def expire_inbox(self, now: int, limit: int) -> int:
+    def expire_inbox(self, since: int, now: int, limit: int) -> Expired:
+        if self._expiry.is_supported:
+            return self._expiry.delete(since, now, limit)
         expired = InboxRecord.objects.using(self.name).filter(expires_at__lt=now)
-        keys = list(expired.order_by("expires_at").values_list("key", flat=True)[:limit])
-        return self._delete(expired.filter(key__in=keys)) if keys else 0
+        oldest = expired.filter(expires_at__gte=since).order_by("expires_at")
+        records = list(oldest.values_list("key", "expires_at")[:limit])
+        if not records:
+            return Expired(0, since)
+        keys, times = zip(*records, strict=True)
+        return Expired(self._delete(expired.filter(key__in=keys)), times[-1])
 
     def disconnect(self) -> None:
         self._cleanup.close()

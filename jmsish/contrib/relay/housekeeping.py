@@ -18,6 +18,7 @@ _log = logging.getLogger("jmsish.app")
 _QUICK_COUNT = 10_000
 _MIN_COUNT_INTERVAL, _MAX_COUNT_INTERVAL = 0.5, 30.0
 _EXPIRY_INTERVAL, _EXPIRY_BATCH = 60.0, 500
+_EARLIEST_TIME = 1 - 2**63
 _MAX_REPAIR_INTERVAL, _REPAIR_BATCH = 60.0, 500
 
 
@@ -38,6 +39,7 @@ class Housekeeping:
         self._last_count = float("-inf"), Backlog()  # when it began, and its result
         self._emptied_at = self._count_at = self._expire_at = self._repair_at = float("-inf")
         self._has_warned_of_count = self._has_checked_engines = False
+        self._expired_until = _EARLIEST_TIME
         self._delayer = Delayer()
 
     @property
@@ -96,15 +98,20 @@ class Housekeeping:
 
     def _expire_inbox(self) -> bool:
         """Delete a batch of records, and return whether there may be more."""
-        now = real_milliseconds()
+        since, now = self._expired_until, real_milliseconds()
         try:
-            deleted = self._database.call(lambda storage: storage.expire_inbox(now, _EXPIRY_BATCH))
+            expired = self._database.call(lambda storage: storage.expire_inbox(since, now, _EXPIRY_BATCH))
         except Exception as error:
             _log.warning("cannot delete expired inbox records: %s", describe_error(error))
-            deleted = 0
-        if deleted < _EXPIRY_BATCH:
-            self._expire_at = monotonic() + _EXPIRY_INTERVAL
-        return deleted >= _EXPIRY_BATCH
+        else:
+            if expired.records >= _EXPIRY_BATCH:
+                # Deleted records stay in the index while an older snapshot exists, so the next batch starts after them.
+                self._expired_until = expired.until
+                return True
+        # Each round starts at the beginning, to find a record that has committed late.
+        self._expired_until = _EARLIEST_TIME
+        self._expire_at = monotonic() + _EXPIRY_INTERVAL
+        return False
 
     def _repair_delayed_rows(self) -> bool:
         """Correct a batch of the delayed rows that someone has edited, and return whether there may be more."""

@@ -1,8 +1,11 @@
-"""Gives a relay's connection the isolation level and deadlines that it needs, and takes them back.
+"""Gives a relay's connection the isolation level, deadlines and query plans that it needs.
 
 The connection inherits whatever the application or the server has set, and it may return to a pool that the application
 shares. Without a deadline on the server, a call that the relay has abandoned would keep waiting for its lock, and
 every retry would occupy one more connection.
+
+An outbox is nearly empty most of the time, so that is what its statistics say. During a burst, a planner that trusted
+them would scan the whole backlog for each batch. MySQL needs no setting for this, because its queries have index hints.
 """
 
 from __future__ import annotations
@@ -10,10 +13,19 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
-from jmsish.contrib.sql import SQL
+from jmsish.contrib.sql import SQL, quote_table
 from jmsish.contrib.storage import Deadlines
 
 _T = TypeVar("_T")
+
+_POSTGRESQL_PLANNING = {
+    # A prepared statement would keep the plan for the empty table.
+    "plan_cache_mode": "force_custom_plan",
+    # Every ORDER BY has an index, which can stop at the LIMIT.
+    "enable_sort": "off",
+    # A sort that cannot be avoided, as in a trigger, now looks costly enough to be compiled.
+    "jit": "off",
+}
 
 
 class ServerSettings:
@@ -40,14 +52,19 @@ class _PostgreSQL(ServerSettings):
 
     _is_in_transaction = False
 
-    def run(self, queries: Callable[[], _T]) -> _T:
+    def apply(self) -> None:
         statement, idle = map(_to_milliseconds, self._deadlines)
+        timeouts = {"statement_timeout": statement, "lock_timeout": 0, "idle_in_transaction_session_timeout": idle}
+        # Older servers lack some of these, and so do those that only imitate PostgreSQL.
+        known = {row[0] for row in self._sql.query("SHOW ALL")}
+        planning = {name: value for name, value in _POSTGRESQL_PLANNING.items() if name in known}
+        calls = [f"set_config('{name}', '{value}', true)" for name, value in (timeouts | planning).items()]
+        self._set_locally = f"SELECT {', '.join(calls)}"
+
+    def run(self, queries: Callable[[], _T]) -> _T:
         self._is_in_transaction = True
         self._sql.execute("BEGIN ISOLATION LEVEL READ COMMITTED")
-        self._sql.query(
-            f"SELECT set_config('statement_timeout', '{statement}', true), set_config('lock_timeout', '0', true), "
-            f"set_config('idle_in_transaction_session_timeout', '{idle}', true)"
-        )
+        self._sql.query(self._set_locally)
         result = queries()
         self._sql.execute("COMMIT")
         self._is_in_transaction = False
@@ -94,10 +111,43 @@ class _MySQL(ServerSettings):
 
 
 class _SQLite(ServerSettings):
+    _total_changes = 0
+    _schema_version: int | None = None
+
     def apply(self) -> None:
         for name, value in (("read_uncommitted", 0), ("busy_timeout", _to_milliseconds(self._deadlines.statement))):
             ((self._found[name],),) = self._sql.query(f"PRAGMA {name}")
             self._sql.execute(f"PRAGMA {name} = {value}")
+
+    def run(self, queries: Callable[[], _T]) -> _T:
+        result = queries()
+        ((total_changes,),) = self._sql.query("SELECT total_changes()")
+        # A transaction that has only read cannot wait for the write lock.
+        if total_changes != self._total_changes:
+            self._total_changes = total_changes
+            ((version,),) = self._sql.query(f"PRAGMA {quote_table(self._sql, 'schema_version')}")
+            # A connection loads the statistics only together with the schema.
+            if version != self._schema_version:
+                self._schema_version = version
+                self._correct_statistics()
+        return result
+
+    def _correct_statistics(self) -> None:
+        """Have the planner assume large tables, as it does until someone runs ANALYZE.
+
+        No hint can demand a search by row ID. SQLite's documentation of ANALYZE allows edits of its results instead.
+        """
+        sql = self._sql
+        catalogue = quote_table(sql, "sqlite_master")
+        tables = {name for (name,) in sql.query(f"SELECT name FROM {catalogue} WHERE type = 'table'")}
+        if "sqlite_stat1" not in tables:
+            return
+        is_ours = "tbl IN ('jmsish_outbox', 'jmsish_inbox')"
+        sql.execute(f"UPDATE {quote_table(sql, 'sqlite_stat1')} SET stat = '1000000 1' WHERE {is_ours}")
+        if "sqlite_stat4" in tables:
+            sql.execute(f"DELETE FROM {quote_table(sql, 'sqlite_stat4')} WHERE {is_ours}")
+        # This form only loads the statistics again.
+        sql.execute(f"ANALYZE {catalogue}")
 
     def restore(self) -> None:
         for name, value in self._found.items():

@@ -33,6 +33,7 @@ from sqlalchemy.exc import IntegrityError
 from sqlalchemy.util import greenlet_spawn
 
 from jmsish.contrib.delayed_rows import FIRST_ORDINARY_ID, MARK, OLD_REFUSAL, create_assignments, last_due_id
+from jmsish.contrib.relay.expiry import ExpiryByPosition
 from jmsish.contrib.relay.server_settings import ServerSettings, create_server_settings
 from jmsish.contrib.sql import find_table_without_transactions
 from jmsish.contrib.sqlalchemy.sql import ConnectionSQL
@@ -41,6 +42,7 @@ from jmsish.contrib.storage import (
     FORMAT,
     Backlog,
     Deadlines,
+    Expired,
     Identities,
     Row,
     Selection,
@@ -110,6 +112,7 @@ class EngineStorage:
         connection = self._connection = self._cleanup.enter_context(Connection(self._engine, pool.connect()))
         self._cleanup.push(lambda error_class, *_: connection.invalidate() if error_class else None)
         self._sql = ConnectionSQL(connection)
+        self._expiry = ExpiryByPosition(self._sql)
         if self._sql.vendor in ("postgresql", "mysql"):
             # To SQLAlchemy, all calls are one transaction, so that the application's events cannot begin another.
             connection.begin()
@@ -251,13 +254,18 @@ class EngineStorage:
         value = (rows if limit is None else rows.order_by(outbox.c.id).limit(limit)).subquery().c.value
         return self._connection.execute(select(func.count(), func.count() - func.count(value), func.min(value))).one()
 
-    def expire_inbox(self, now: int, limit: int) -> int:
+    def expire_inbox(self, since: int, now: int, limit: int) -> Expired:
+        if self._expiry.is_supported:
+            return self._expiry.delete(since, now, limit)
         has_expired = inbox.c.expires_at < now
-        oldest = select(inbox.c.key).where(has_expired).order_by(inbox.c.expires_at).limit(limit)
-        if keys := self._connection.scalars(oldest).all():  # MySQL allows no LIMIT in the subquery of an IN
-            delete = self._delete_by_primary_key(inbox).where(has_expired, self._is_in(inbox.c.key, keys))
-            return self._connection.execute(delete).rowcount
-        return 0
+        oldest = select(inbox).where(has_expired, inbox.c.expires_at >= since).order_by(inbox.c.expires_at)
+        # MySQL allows no LIMIT in the subquery of an IN.
+        records = self._connection.execute(oldest.limit(limit)).all()
+        if not records:
+            return Expired(0, since)
+        keys, times = zip(*records, strict=True)
+        delete = self._delete_by_primary_key(inbox).where(has_expired, self._is_in(inbox.c.key, list(keys)))
+        return Expired(self._connection.execute(delete).rowcount, times[-1])
 
     def disconnect(self) -> None:
         self._cleanup.close()  # a connection that cannot be restored is invalidated
