@@ -11,8 +11,9 @@ a cache.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
+from types import EllipsisType
 from typing import Any, NamedTuple
 
 from jmsish._api.arguments import (
@@ -92,6 +93,33 @@ def create_row(
     if (telemetry := resolve_telemetry(tracing)) is not None:
         encoded = _add_trace_context(encoded, getattr(telemetry, "inject", None))
     return {"message_id": message_id, "destination": str(target), "message": encoded, "created_at": now}
+
+
+def create_rows(
+    destination: Destination | str,
+    bodies: Iterable[Body] | EllipsisType,
+    json: Iterable[object] | EllipsisType,
+    options: SendOptions,
+    tracing: object = None,
+) -> list[dict[str, Any]]:
+    """Validate every message of a ``send_many``, and return their rows."""
+    check_send_options(options)
+    if options.get("message_id") is not None:
+        raise TypeError("send_many takes no message_id, because an inbox would skip all but the first: use send")
+    if (bodies is ...) == (json is ...):
+        raise TypeError("pass either bodies or json=")
+    target = to_destination(destination)
+    if json is ...:
+        return [create_row(target, body, ..., options, tracing=tracing) for body in _iterate(bodies)]
+    return [create_row(target, ..., value, options, tracing=tracing) for value in _iterate(json)]
+
+
+def _iterate(values: Any) -> Iterator[Any]:
+    """Refuse a single body, whose characters, keys or fields would each become a message."""
+    is_body = isinstance(values, (str, bytes, bytearray, memoryview, Mapping, Message)) or hasattr(values, "model_dump")
+    if is_body or not isinstance(values, Iterable):
+        raise TypeError(f"send_many needs an iterable of bodies, not one {type(values).__name__}: put it in a list")
+    return iter(values)
 
 
 def split_rows(rows: Sequence[dict[str, Any]]) -> Iterator[Sequence[dict[str, Any]]]:

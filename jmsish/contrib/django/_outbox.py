@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 import sys
+from collections.abc import Iterable
 from functools import partial
+from types import EllipsisType
 from typing import Any
 
-from django.db import connections
+from django.db import connections, transaction
 from typing_extensions import Unpack
 
 from jmsish._api.arguments import Body
@@ -16,7 +18,7 @@ from jmsish.contrib.django._inbox import ModelInbox
 from jmsish.contrib.django.conf import read_settings
 from jmsish.contrib.django.transactions import wake_on_commit
 from jmsish.contrib.relay import Relay, RelayOptions
-from jmsish.contrib.rows import create_row
+from jmsish.contrib.rows import create_row, create_rows, split_rows
 from jmsish.destination import Destination
 
 _log = logging.getLogger("jmsish.app")
@@ -56,6 +58,42 @@ class Outbox:
         row = create_row(destination, body, json, options, tracing=settings.options.get("tracing"))
         self._warn_of_other_transaction(settings.database)
         OutboxMessage.objects.using(settings.database).create(**row)
+        wake_on_commit(settings.database)
+
+    def send_many(
+        self,
+        destination: Destination | str,
+        bodies: Iterable[Body] | EllipsisType = ...,
+        *,
+        json: Iterable[object] | EllipsisType = ...,
+        **options: Unpack[SendOptions],
+    ) -> None:
+        """Store several messages as ``send`` does, in order and in a few statements.
+
+        If one message is invalid, none is stored. An empty iterable does nothing.
+
+        Args:
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            bodies: The messages or bodies. All are encoded in memory before the first is stored.
+            json: JSON values, dataclasses or pydantic models to send instead of ``bodies``.
+            **options: As for ``send``, except ``message_id``. They apply to every message.
+
+        Raises:
+            MessageFormatError: A body or a property has an unsupported type.
+            TypeError: There is a ``message_id``, or one body, such as a string or dict, in place of the iterable.
+            ValueError: An option is out of range, or the destination is temporary.
+        """
+        from jmsish.contrib.django.models import OutboxMessage
+
+        settings = read_settings()
+        rows = create_rows(destination, bodies, json, options, tracing=settings.options.get("tracing"))
+        if not rows:
+            return
+        self._warn_of_other_transaction(settings.database)
+        # Outside a block, each statement would commit by itself.
+        with transaction.atomic(settings.database, savepoint=False):
+            for part in split_rows(rows):
+                OutboxMessage.objects.using(settings.database).bulk_create([OutboxMessage(**row) for row in part])
         wake_on_commit(settings.database)
 
     def _warn_of_other_transaction(self, database: str) -> None:

@@ -18,9 +18,9 @@ from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from jmsish.contrib.inbox import Attempt, ListAttempt
-from jmsish.contrib.rows import split_rows
-from jmsish.contrib.sqlalchemy import handler_connection, tables
+from jmsish.contrib.sqlalchemy import handler_connection
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
+from jmsish.contrib.sqlalchemy.inserts import INSERTS
 from jmsish.contrib.sqlalchemy.pending_rows import discard_rows
 from jmsish.contrib.sqlalchemy.statement_watch import StatementWatch
 from jmsish.contrib.sqlalchemy.storage import outbox_name
@@ -188,8 +188,8 @@ class HandlerSession:
             attempt.end_handler()
             attempt.access.confirm()
             own_map = {_SCHEMA_MAP: connection.engine.get_execution_options().get(_SCHEMA_MAP)}
-            for part in split_rows(rows):
-                connection.execute(tables.outbox.insert().inline(), part, execution_options=own_map)
+            for statement, values in INSERTS.plan(rows, connection.dialect.name):
+                connection.execute(statement, values, execution_options=own_map)
                 wake_on_commit(connection, outbox_name(connection.engine))
             assert self._transaction is not None
             attempt.before_commit()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from types import EllipsisType
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, orm
@@ -16,7 +17,7 @@ from jmsish._api.arguments import Body, Duration, to_positive_seconds
 from jmsish.app.context import COMPLETED, SendOptions
 from jmsish.contrib.inbox import DEFAULT_RETENTION
 from jmsish.contrib.relay import Relay, RelayOptions
-from jmsish.contrib.rows import create_row
+from jmsish.contrib.rows import create_row, create_rows
 from jmsish.contrib.sqlalchemy import schema
 from jmsish.contrib.sqlalchemy.inbox import AsyncEngineInbox, EngineInbox
 from jmsish.contrib.sqlalchemy.row_writer import RowWriter
@@ -108,18 +109,56 @@ class Outbox:
             TypeError: ``db`` is not a session or connection.
             ValueError: An option is out of range, or the destination is temporary.
         """
+        write = self._choose_writer(db, "send")
+        write([create_row(destination, body, json, options)])
+        return COMPLETED
+
+    def send_many(
+        self,
+        db: Session | Connection | AsyncSession | scoped_session[Any] | async_scoped_session[Any],
+        destination: Destination | str,
+        bodies: Iterable[Body] | EllipsisType = ...,
+        *,
+        json: Iterable[object] | EllipsisType = ...,
+        **options: Unpack[SendOptions],
+    ) -> Awaitable[None]:
+        """Store several messages as ``send`` does, in order and in a few statements.
+
+        If one message is invalid, none is stored. An empty iterable does nothing.
+
+        Args:
+            db: The session or connection that holds the transaction, as for ``send``.
+            destination: A destination, a queue name or ``"topic://NAME"``.
+            bodies: The messages or bodies. All are encoded in memory before the first is stored.
+            json: JSON values, dataclasses or pydantic models to send instead of ``bodies``.
+            **options: As for ``send``, except ``message_id``. They apply to every message.
+
+        Returns:
+            An awaitable, for symmetry with other asyncio calls. Awaiting it is optional.
+
+        Raises:
+            MessageFormatError: A body or a property has an unsupported type.
+            TypeError: There is a ``message_id``, or one body, such as a string or dict, in place of the iterable.
+            ValueError: An option is out of range, or the destination is temporary.
+        """
+        write = self._choose_writer(db, "send_many")
+        if rows := create_rows(destination, bodies, json, options):
+            write(rows)
+        return COMPLETED
+
+    def _choose_writer(self, db: Any, method: str) -> Callable[[Sequence[dict[str, Any]]], None]:
+        """Return the function that puts rows into the transaction of ``db``."""
         if isinstance(db, (Session, Connection, scoped_session)):
-            row = create_row(destination, body, json, options)
-            self._writer.insert(db() if isinstance(db, scoped_session) else db, row)
-        elif _is_asyncio(db, "AsyncSession", "async_scoped_session"):
+            return partial(self._writer.insert, db() if isinstance(db, scoped_session) else db)
+        if _is_asyncio(db, "AsyncSession", "async_scoped_session"):
             # Unlike an insert, this needs no await, so a forgotten one cannot lose the message.
             session = db() if callable(db) else db
-            self._writer.add(session.sync_session, create_row(destination, body, json, options))
-        elif _is_asyncio(db, "AsyncConnection"):
-            raise TypeError("with an AsyncConnection, call: await connection.run_sync(outbox.send, destination, ...)")
-        else:
-            raise TypeError(f"db must be a Session, Connection or AsyncSession, not {type(db).__name__}")
-        return COMPLETED
+            return partial(self._writer.add, session.sync_session)
+        if _is_asyncio(db, "AsyncConnection"):
+            raise TypeError(
+                f"with an AsyncConnection, call: await connection.run_sync(outbox.{method}, destination, ...)"
+            )
+        raise TypeError(f"db must be a Session, Connection or AsyncSession, not {type(db).__name__}")
 
     def relay(self, url: str | None = None, **options: Unpack[RelayOptions]) -> Relay:
         """Create a relay, which sends the committed rows while it runs.

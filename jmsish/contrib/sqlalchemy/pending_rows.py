@@ -8,44 +8,53 @@ back exactly as if ``send`` had inserted it.
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
-from sqlalchemy import Connection, Insert, NestedTransaction, Table, event
+from sqlalchemy import Connection, NestedTransaction, Table, event
 from sqlalchemy.orm import Session, object_session, registry
 from sqlalchemy.util.concurrency import in_greenlet
 
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
+from jmsish.contrib.sqlalchemy.inserts import Inserts
 from jmsish.contrib.storage import describe_error
 
 _log = logging.getLogger("jmsish.app")
 
 _watched_sessions: WeakSet[Session] = WeakSet()
+_bulk_sessions: WeakSet[Session] = WeakSet()
 # The rows of the sessions that are bound to a connection, each with the savepoint in which it was sent.
 _by_connection: WeakKeyDictionary[Connection, dict[PendingRow, NestedTransaction | None]] = WeakKeyDictionary()
 
 
 class PendingRow:
-    """The base of the mapped classes.
+    """The base of the mapped classes. An object stands for one call of ``send`` or ``send_many``.
 
     Attributes:
-        is_pending: False once the row has been inserted or rolled back.
+        values: The values of each of that call's rows. Only the first row is mapped.
+        is_pending: False once the rows have been inserted or rolled back.
     """
 
-    insert: Insert
+    inserts: Inserts
 
-    def __init__(self, values: dict[str, Any], outbox: str | None) -> None:
+    def __init__(self, values: Sequence[dict[str, Any]], outbox: str | None) -> None:
         self.values = values
         self.outbox = outbox
         self.is_pending = True
-        for name, value in values.items():
+        for name, value in values[0].items():
             setattr(self, name, value)
+
+    def insert(self, connection: Connection, start: int = 0) -> None:
+        """Insert the rows from index ``start`` on, without the ORM."""
+        for statement, values in self.inserts.plan(self.values[start:], connection.dialect.name):
+            connection.execute(statement, values)
 
 
 def map_row_class(table: Table) -> type[PendingRow]:
     class OutboxMessage(PendingRow):
-        insert = table.insert().inline()
+        inserts = Inserts(table)
 
     registry().map_imperatively(OutboxMessage, table)
     event.listen(OutboxMessage, "after_insert", _after_insert)
@@ -66,6 +75,8 @@ def add_row(session: Session, row: PendingRow, bind: object) -> None:
             event.listen(bind, "rollback_savepoint", partial(_on_savepoint_end, is_kept=False))
         _by_connection.setdefault(bind, {})[row] = bind.get_nested_transaction()
         wake_on_commit(bind, row.outbox)  # during the commit, it would be too late to add a listener
+    if len(row.values) > 1:
+        _bypass_orm(session)
 
 
 def discard_rows(session: Session) -> None:
@@ -75,8 +86,37 @@ def discard_rows(session: Session) -> None:
             row.is_pending = False
 
 
+def _bypass_orm(session: Session) -> None:
+    """Have the rows of a ``send_many`` inserted ahead of the flush, which may need a statement for each."""
+    # The caller may be a listener of a flush that has begun already. Code in a greenlet need not await.
+    if in_greenlet():
+        _insert_ahead(session)
+    elif session not in _bulk_sessions:
+        _bulk_sessions.add(session)
+        event.listen(session, "before_flush", _insert_ahead)
+
+
+def _insert_ahead(session: Session, *_: object) -> None:
+    """Insert the pending rows, in order, up to those of the last ``send_many``."""
+    rows = [row for row in session.new if isinstance(row, PendingRow) and row.is_pending]
+    while rows and len(rows[-1].values) == 1:
+        rows.pop()
+    for row in rows:
+        _insert_in_session(session, row)
+        row.is_pending = False
+        session.expunge(row)
+
+
+def _insert_in_session(session: Session, row: PendingRow) -> None:
+    connection = session.connection({"mapper": type(row), "clause": row.inserts.plain})
+    row.insert(connection)
+    wake_on_commit(connection, row.outbox)
+
+
 def _after_insert(_mapper: object, connection: Connection, row: PendingRow) -> None:
     row.is_pending = False
+    # There are more rows only if another task has called send_many while this flush was beginning.
+    row.insert(connection, start=1)
     wake_on_commit(connection, row.outbox)
 
 
@@ -89,12 +129,11 @@ def _on_expunge(session: Session, row: object) -> None:
         session.add(row)
     else:
         try:
-            connection = session.connection({"mapper": type(row), "clause": row.insert})
-            connection.execute(row.insert, row.values)
-            wake_on_commit(connection, row.outbox)
+            _insert_in_session(session, row)
         except Exception as error:  # raising would keep the session from closing, and hide the application's error
             text = "cannot store message %s, which was sent in a session that is closing without a commit: %s"
-            _log.error(text, row.values["message_id"], describe_error(error))
+            for values in row.values:
+                _log.error(text, values["message_id"], describe_error(error))
         row.is_pending = False
 
 
@@ -116,7 +155,7 @@ def _settle(connection: Connection, rows: list[PendingRow], is_kept: bool) -> No
                 session.expunge(row)
             if is_kept:
                 try:
-                    connection.execute(row.insert, row.values)
+                    row.insert(connection)
                 except BaseException:
                     connection.invalidate()  # after a commit has failed, SQLAlchemy does not roll back
                     raise

@@ -1,22 +1,21 @@
-"""Puts an outbox row into the application's transaction."""
+"""Puts outbox rows into the application's transaction."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cache, cached_property
 from typing import Any
 
-from sqlalchemy import URL, Connection, CursorResult, Engine, MetaData
+from sqlalchemy import URL, Connection, CursorResult, Engine, Insert, MetaData
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 
 from jmsish.contrib.sqlalchemy import tables
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
+from jmsish.contrib.sqlalchemy.inserts import INSERTS
 from jmsish.contrib.sqlalchemy.pending_rows import PendingRow, add_row, map_row_class
 from jmsish.contrib.sqlalchemy.storage import outbox_name, read_schema
-
-_INSERT = tables.outbox.insert().inline()
 
 _Bind = Engine | Connection
 
@@ -34,24 +33,36 @@ class RowWriter:
         self._name = outbox_name(engine) if self._schema else None
         self._options = {"schema_translate_map": {None: self._schema}} if self._schema else {}
 
-    def insert(self, db: Session | Connection, row: dict[str, Any]) -> None:
-        """Insert a row now."""
+    def insert(self, db: Session | Connection, rows: Sequence[dict[str, Any]]) -> None:
+        """Insert rows now."""
+        if len(rows) == 1:
+            self._execute(db, INSERTS.plain, rows[0])
+            return
+        for statement, values in INSERTS.plan(rows, self._find_bind(db).dialect.name):
+            self._execute(db, statement, values)
+
+    def _find_bind(self, db: Session | Connection) -> _Bind:
         if isinstance(db, Connection):
-            db.execute(_INSERT, row, execution_options=self._options)
+            return db
+        return self._choose_bind(db) or db.get_bind(clause=INSERTS.plain)
+
+    def _execute(self, db: Session | Connection, statement: Insert, values: Any) -> None:
+        if isinstance(db, Connection):
+            db.execute(statement, values, execution_options=self._options)
             wake_on_commit(db, self._name)
             return
         arguments = None if (bind := self._choose_bind(db)) is None else {"bind": bind}
-        result = db.execute(_INSERT, row, execution_options=self._options, bind_arguments=arguments)
+        result = db.execute(statement, values, execution_options=self._options, bind_arguments=arguments)
         if isinstance(result, CursorResult):  # asking a session for its connection might route to another
             wake_on_commit(result.context.root_connection, self._name)
 
-    def add(self, session: Session, row: dict[str, Any]) -> None:
-        """Have a row inserted when the session flushes, or else before its transaction ends."""
+    def add(self, session: Session, rows: Sequence[dict[str, Any]]) -> None:
+        """Have rows inserted when the session flushes, or else before its transaction ends."""
         bind = self._choose_bind(session) or _read_binds(session).get(tables.outbox)
         if bind is not None:
             session.bind_mapper(self._own_class, bind)
         row_class = self._own_class if bind is not None or self._schema else _shared_class()
-        add_row(session, row_class(row, self._name), bind or session.bind)
+        add_row(session, row_class(rows, self._name), bind or session.bind)
 
     @cached_property
     def _own_class(self) -> type[PendingRow]:
@@ -68,7 +79,7 @@ class RowWriter:
             return None
         default: _Bind | None
         try:
-            default = session.get_bind(clause=_INSERT)
+            default = session.get_bind(clause=INSERTS.plain)
         except UnboundExecutionError:
             default = None
         best = max([*([] if default is None else [default]), *binds.values()], key=self._rank)

@@ -7,5 +7,6 @@ from tests.support.outbox.projects import run_django_cases
 
 @pytest.mark.slow
 def test_cases_pass_under_pytest_django(tmp_path):
-    """tests/interop/outbox runs the other cases of delayed rows too."""
-    run_django_cases(f"sqlite:///{tmp_path}/shop.db", "-k", "not TestDelays or when_due or test_due_row_counts")
+    """tests/interop/outbox runs the other cases of delayed rows too, and those of large tables."""
+    selection = "not (TestDelays or TestLargeTables) or when_due or test_due_row_counts"
+    run_django_cases(f"sqlite:///{tmp_path}/shop.db", "-k", selection)

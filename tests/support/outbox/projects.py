@@ -116,6 +116,11 @@ class SQLAlchemyProject(Project):
         with Session(self.engine) as db, db.begin():
             yield partial(self.outbox.send, db)
 
+    @contextmanager
+    def bulk_transaction(self):
+        with Session(self.engine) as db, db.begin():
+            yield partial(self.outbox.send, db), partial(self.outbox.send_many, db)
+
     def relay(self, url, database_port=None, **options):
         outbox = self.outbox
         if database_port is not None:
@@ -161,6 +166,15 @@ class AsyncSQLAlchemyProject(SQLAlchemyProject):
 
     def run(self, coroutine):
         return self._api._resolve(coroutine)
+
+    @contextmanager
+    def bulk_transaction(self):
+        db = async_sessionmaker(self.app_engine)()
+        try:
+            yield partial(self.outbox.send, db), partial(self.outbox.send_many, db)
+            self.run(db.commit())
+        finally:
+            self.run(db.close())
 
     @contextmanager
     def occupy_connection(self):

@@ -23,8 +23,10 @@ from tests.support.outbox.django_settings import URL
 from tests.support.outbox.outages import database_outage
 from tests.support.outbox.projects import Project
 from tests.support.scenarios.outbox import (
+    bulk_scenarios,
     inbox_list_scenarios,
     inbox_scenarios,
+    large_table_scenarios,
     relay_scenarios,
     server_scenarios,
     transaction_scenarios,
@@ -51,6 +53,11 @@ class DjangoProject(Project):
         with transaction.atomic():
             yield outbox.send
         connection.close()
+
+    @contextmanager
+    def bulk_transaction(self):
+        with self.transaction() as send:
+            yield send, outbox.send_many
 
     def stored_rows(self):
         return list(OutboxMessage.objects.order_by("id"))
@@ -142,11 +149,37 @@ TRANSACTION_SCENARIOS = {
     "postgresql": transaction_scenarios.PostgreSQLTransactionScenarios,
     "mysql": transaction_scenarios.MySQLTransactionScenarios,
 }
+LARGE_TABLE_SCENARIOS = {
+    "sqlite": large_table_scenarios.SQLiteLargeTableScenarios,
+    "postgresql": large_table_scenarios.PostgreSQLLargeTableScenarios,
+    "mysql": large_table_scenarios.MySQLLargeTableScenarios,
+}
 LIST_SCENARIOS = {
     "sqlite": inbox_list_scenarios.ListScenarios,
     "postgresql": inbox_list_scenarios.PostgreSQLListScenarios,
     "mysql": inbox_list_scenarios.MySQLListScenarios,
 }
+
+
+class TestLargeTables(LARGE_TABLE_SCENARIOS[connection.vendor]):
+    @pytest.fixture(autouse=True)
+    def _without_deleted_rows(self, project):
+        """The rows of earlier tests would count as reads."""
+        if connection.vendor != "sqlite":
+            project.sql("TRUNCATE jmsish_inbox")
+            project.sql("TRUNCATE jmsish_outbox")
+
+
+class TestBulk(bulk_scenarios.BulkScenarios if connection.vendor == "sqlite" else bulk_scenarios.ServerBulkScenarios):
+    def test_many_outside_a_block_commit_together(self, project):
+        def fail_second_insert(execute, sql, *arguments):
+            if sql.startswith("INSERT") and OutboxMessage.objects.exists():
+                raise DatabaseError("the disk is full")
+            return execute(sql, *arguments)
+
+        with connection.execute_wrapper(fail_second_insert), pytest.raises(DatabaseError):
+            outbox.send_many("orders", ["x" * 200_000] * 2)
+        assert project.waiting == 0
 
 
 class TestLists(LIST_SCENARIOS[connection.vendor]):

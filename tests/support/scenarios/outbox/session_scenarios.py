@@ -11,6 +11,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from jmsish.contrib.sqlalchemy import Outbox
 from tests.support.app import TIMEOUT, wait_for
+from tests.support.scenarios.outbox.bulk_scenarios import read_bodies
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 
 INSERT = text("INSERT INTO effects VALUES ('a')")
@@ -268,18 +269,36 @@ class AsyncSessionScenarios:
     @pytest.mark.parametrize("mode", ["conditional_savepoint", "create_savepoint"])
     @pytest.mark.parametrize("end", [_close, _stay_open, _do_not_await, _expunge, _roll_back, _roll_back_connection])
     @pytest.mark.filterwarnings("ignore:.*transaction already deassociated")
-    def test_send_on_a_session_that_is_bound_to_a_connection(self, project, mode, end):
+    @pytest.mark.parametrize(("method", "content"), [("send", "a"), ("send_many", ["a", "b", "c"])])
+    def test_send_on_a_session_that_is_bound_to_a_connection(self, project, mode, end, method, content):
         async def main():
             async with project.app_engine.connect() as connection:
                 await connection.execute(text("DELETE FROM effects"))  # on SQLite, only a write begins a transaction
                 async with AsyncSession(connection, join_transaction_mode=mode) as db:
                     await db.execute(INSERT)
-                    await end(connection, db, lambda: project.outbox.send(db, "orders", "a"))
+                    await end(connection, db, lambda: getattr(project.outbox, method)(db, "orders", content))
                     await connection.commit()
 
         project.run(main())
         is_rolled_back = end in (_roll_back, _roll_back_connection) or (end, mode) == (_close, "create_savepoint")
-        assert (len(project.effects), project.waiting) == ((0, 0) if is_rolled_back else (1, 1))
+        assert (len(project.effects), project.waiting) == ((0, 0) if is_rolled_back else (1, len(content)))
+
+    @pytest.mark.parametrize("is_other_task", [False, True])
+    def test_sends_while_a_flush_begins(self, project, is_other_task):
+        def send(db):
+            project.outbox.send(db, "orders", "c")
+            project.outbox.send_many(db, "orders", ["d", "e"])
+
+        async def main():
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                project.outbox.send_many(db, "orders", ["a", "b"])
+                if is_other_task:
+                    asyncio.get_running_loop().call_soon(send, db)
+                else:
+                    event.listen(db.sync_session, "before_flush", lambda *_: send(db), once=True)
+
+        project.run(main())
+        assert read_bodies(project) == [*"abcde"]
 
     @pytest.mark.parametrize("fails", [False, True])
     def test_send_in_a_savepoint_of_the_connection(self, project, fails):
