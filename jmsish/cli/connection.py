@@ -94,8 +94,20 @@ def send_confirmed(
 
     A plain `send` of a non-persistent message returns before the broker has responded.
     """
+    await_confirmation(start_send(producer, message, **options), timeout)
+
+
+def start_send(
+    producer: jmsish.MessageProducer, message: jmsish.Message, **options: Any
+) -> Future[BaseException | None]:
+    """Send a message without waiting. The future's result is the error, or None if the broker has accepted it."""
     outcome: Future[BaseException | None] = Future()
     producer.send(message, on_completion=lambda _, error: outcome.set_result(error), **options)
+    return outcome
+
+
+def await_confirmation(outcome: Future[BaseException | None], timeout: float | None) -> None:
+    """Raise unless the broker accepts a message within ``timeout`` seconds."""
     try:
         error = await_result(outcome, timeout)
     except FutureTimeoutError:

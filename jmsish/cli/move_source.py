@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import secrets
+from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 import jmsish
+from jmsish._api.arguments import AbsoluteExpiry
 from jmsish.app.bookkeeping import ORIGINAL_MESSAGE_ID, ORIGINAL_TIMESTAMP
 from jmsish.cli.dead_letters import has_expired, read_first_send_time
 from jmsish.cli.errors import CommandError
 from jmsish.client.expiry import is_dead_letter
 from jmsish.client.held import HeldDeliveries
-from jmsish.codec.message.forwarding import copy_for_forwarding, set_annotation
+from jmsish.codec.message.forwarding import copy_for_forwarding, read_stated_priority, set_annotation
 from jmsish.engine.delivery import Delivery
 
 UNFILTERED = {"local_message_expiry": False, "max_redeliveries": None, "stream_threshold": None}
@@ -19,6 +22,13 @@ UNFILTERED = {"local_message_expiry": False, "max_redeliveries": None, "stream_t
 
 _MOVE_ID = "x-opt-jmsish-move"
 """Marks the copies of one move. IDs do not suffice: a worker's dead letter has a new one, and records the first."""
+
+
+def send_options(message: jmsish.Message) -> dict[str, Any]:
+    """Return the arguments of `send` that preserve a message's delivery mode, priority and expiration time."""
+    time_to_live = AbsoluteExpiry(message.jms_expiration)
+    priority = read_stated_priority(message)
+    return {"delivery_mode": message.jms_delivery_mode, "priority": priority, "time_to_live": time_to_live}
 
 
 class MoveFilter:
@@ -97,7 +107,7 @@ class MoveConsumer:
         # By default, a consumer returns malformed messages as undeliverable, and RabbitMQ then deletes them.
         self._consumer.include_unreadable = True
         self._held = HeldDeliveries(self._consumer._core, on_loss=lambda: None)
-        self._unaccepted: list[Delivery] = []
+        self._unaccepted: dict[Delivery, None] = {}
 
     def __enter__(self) -> MoveConsumer:
         return self
@@ -108,14 +118,14 @@ class MoveConsumer:
             self._consumer.close()
 
     def _give_back(self) -> None:
-        self._held.mark_unread(self._unaccepted)
+        self._held.mark_unread(list(self._unaccepted))
         self._consumer._core.held = None  # Otherwise RabbitMQ is told to count the release as a worker's.
 
     def receive(self) -> jmsish.Message | None:
         """Return the next message to move, or None at the end of the queue."""
         while (message := self._consumer.receive_no_wait()) is not None:
             delivery = self._held.received.popleft()
-            self._unaccepted.append(delivery)
+            self._unaccepted[delivery] = None
             if self._filter.admit(message):
                 return message
             # The whole queue may stay, so keep none of its content.
@@ -123,9 +133,26 @@ class MoveConsumer:
             delivery.context = None
         return None
 
+    @property
+    def latest(self) -> Delivery:
+        """The delivery of the message that `receive` has just returned."""
+        return next(reversed(self._unaccepted))
+
+    def acknowledge(self, deliveries: Sequence[Delivery]) -> None:
+        """Remove messages from the queue, in a session without transactions."""
+        self._driver.call(self._settle, deliveries)
+        self._driver.flush()
+        self._driver.poll()
+
+    def _settle(self, deliveries: Sequence[Delivery]) -> None:
+        for delivery in deliveries:
+            if self._held.accept([delivery]):
+                del self._unaccepted[delivery]
+        self._consumer._core.session.deliveries.acknowledge(None)
+
     def accept(self) -> bool:
-        """Add the latest message to the next commit or acknowledgement. Return False if that can no longer succeed."""
-        is_accepted: bool = self._driver.call(self._held.accept, self._unaccepted[-1:])
+        """Add the latest message to the next commit. Return False if that can no longer succeed."""
+        is_accepted: bool = self._driver.call(self._held.accept, [self.latest])
         if is_accepted:
-            self._unaccepted.pop()
+            self._unaccepted.popitem()
         return is_accepted

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
 from tempfile import SpooledTemporaryFile
@@ -95,10 +95,10 @@ class QueueScan:
                 self._current.payload = b""  # the scan may hold the whole queue
 
     @property
-    def payload(self) -> bytes:
-        """The encoding of the message that was yielded last."""
+    def latest(self) -> Delivery:
+        """The delivery of the message that was yielded last."""
         assert self._current is not None
-        return bytes(self._current.payload)
+        return self._current
 
     def decode(self, payload: bytes) -> jmsish.Message:
         source = self._reader.read(payload)[0]
@@ -109,9 +109,9 @@ class QueueScan:
         info = self._link.info
         self._link.info = info._replace(messages=info.messages + 1)
 
-    def remove(self) -> None:
-        """Acknowledge the message that was yielded last."""
-        self._driver.call(self._link.remove, self._current)
+    def remove(self, deliveries: Sequence[Delivery]) -> None:
+        """Acknowledge messages that were yielded."""
+        self._driver.call(self._link.remove, deliveries)
         self._driver.flush()
 
 
@@ -123,7 +123,7 @@ def browse_by_scan(
     with SpooledTemporaryFile(_MAX_SPOOL_MEMORY) as spool:
         with scan_queue(connection, queue, selector, count) as scan:
             for _ in islice(scan, count):
-                sizes.append(spool.write(scan.payload))
+                sizes.append(spool.write(scan.latest.payload))
         spool.seek(0)
         for size in sizes:
             yield scan.decode(spool.read(size))

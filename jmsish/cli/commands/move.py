@@ -5,29 +5,28 @@ from __future__ import annotations
 import argparse
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 import jmsish
-from jmsish._api.arguments import AbsoluteExpiry
+from jmsish.app.signals import StopSignals
 from jmsish.cli.connection import (
     add_connection_arguments,
     connect,
     connection_options,
     credentials,
     parse_target,
-    send_confirmed,
     url_with_options,
 )
 from jmsish.cli.dead_letters import read_first_route
 from jmsish.cli.errors import CommandError, UsageError
-from jmsish.cli.move_source import UNFILTERED, MoveConsumer, MoveFilter
+from jmsish.cli.move_source import UNFILTERED, MoveConsumer, MoveFilter, send_options
 from jmsish.cli.move_targets import MoveTargets
+from jmsish.cli.move_window import SendWindow
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_destination, positive_int, seconds
 from jmsish.cli.queue_lookup import QueueLookup
 from jmsish.cli.queue_scan import needs_scan, scan_queue
-from jmsish.codec.message.forwarding import read_stated_priority
 
 DEFAULT_TIMEOUT = 30.0
 
@@ -44,6 +43,10 @@ On Azure Service Bus (untested), a message whose lock expires during the move ma
 With --to-url, each message is acknowledged only after the target has accepted it. An interrupted move loses none,
 but may leave the most recent ones on both brokers. The same applies within a broker that has no transactions,
 such as RabbitMQ. The source's credentials and options are never used for --to-url.
+
+Such a move waits for each message. --window N is much faster, because up to N sends are unconfirmed at a time.
+It loses nothing either, but a kill, a timeout or a lost connection can leave about N messages in both queues, and the
+next move repeats them. If a send is refused or fails, up to N - 1 later messages can overtake it, even in its group.
 
 A subscription's dead letter returns to that subscription alone: on the bundled broker and Artemis if you may use their
 management address, and on RabbitMQ if declare=True made it. Otherwise the command stops and names a queue for TO.
@@ -77,6 +80,9 @@ def configure(parser: OneLineParser) -> None:
     parser.add_argument("--selector", metavar="TEXT", help="JMS selector, such as \"colour = 'red'\"")
     parser.add_argument(
         "--batch", metavar="N", type=positive_int, default=100, help="messages per transaction (default: 100)"
+    )
+    parser.add_argument(
+        "--window", metavar="N", type=positive_int, help="unconfirmed sends in a move without transactions (default: 1)"
     )
     parser.add_argument(
         "--timeout", metavar="S", type=seconds, help=f"seconds to wait for a full target (default: {DEFAULT_TIMEOUT:g})"
@@ -130,13 +136,6 @@ def send_timeout(arguments: argparse.Namespace, url: str, options: dict[str, Any
     return float(arguments.timeout or configured or DEFAULT_TIMEOUT)
 
 
-def send_options(message: jmsish.Message) -> dict[str, Any]:
-    """Return the arguments of `send` that preserve a message's delivery mode, priority and expiration time."""
-    time_to_live = AbsoluteExpiry(message.jms_expiration)
-    priority = read_stated_priority(message)
-    return {"delivery_mode": message.jms_delivery_mode, "priority": priority, "time_to_live": time_to_live}
-
-
 @contextmanager
 def filtering(
     arguments: argparse.Namespace, connection: jmsish.Connection, source: jmsish.Queue
@@ -179,39 +178,33 @@ def forward(
     timeout: float,
     moved: Counter[str],
 ) -> None:
-    """Move messages without a transaction: send one, wait until the target accepts it, then acknowledge it.
-
-    Only one message is in flight at a time, so that no message can overtake a rejected one.
-    """
+    """Move messages without a transaction: acknowledge each after the target has accepted its copy."""
     with QueueLookup(outbound).reporting_creation(target):
         producer = outbound.create_session().create_producer(target)
     if needs_scan(inbound) and (arguments.selector or "").strip():
         forward_by_scan(inbound, source, lambda message: producer, arguments, timeout, moved)
         return
     session = inbound.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+    signals = StopSignals()
     with (
         filtering(arguments, inbound, source) as move_filter,
+        # A signal that ended the move at once would leave the whole window in both queues.
+        signals if arguments.window else nullcontext(),
         MoveConsumer(session, move_filter, arguments.selector) as consumer,
+        SendWindow(arguments.window, timeout, move_filter, consumer.acknowledge, moved) as window,
     ):
-        while moved.total() != arguments.count and (message := consumer.receive()) is not None:
-            send_copy(producer, move_filter.copy(message), move_filter, timeout)
-            moved[str(target)] += 1
-            consumer.accept()
-            message.acknowledge()
+        while window.sent != arguments.count and not signals.received:
+            if (message := consumer.receive()) is not None:
+                window.send(producer, move_filter.copy(message), consumer.latest)
+            elif window.is_empty:
+                break
+            else:
+                # A broker may deliver no more until it has the acknowledgements.
+                window.drain()
+    if signals.received:
+        raise KeyboardInterrupt
     if move_filter.is_circular:
         raise CommandError(f"moved messages are returning to {source}; is the target the same queue?")
-
-
-def send_copy(
-    producer: jmsish.MessageProducer, outgoing: jmsish.Message, move_filter: MoveFilter, timeout: float
-) -> None:
-    """Send a copy, and wait until the target has accepted it."""
-    try:
-        send_confirmed(producer, outgoing, timeout, **send_options(outgoing))
-    except (jmsish.JMSError, CommandError) as error:
-        text = f"cannot move to {producer.destination}: {error}; the rest remain on {move_filter.queue}"
-        raise CommandError(text) from error
-    move_filter.record_sent(outgoing)
 
 
 def forward_by_scan(
@@ -222,10 +215,11 @@ def forward_by_scan(
     timeout: float,
     moved: Counter[str],
 ) -> None:
-    """Move messages one at a time, as `forward` does, but select them in the client."""
+    """Move messages as `forward` does, but select them in the client."""
     with (
         filtering(arguments, inbound, source) as move_filter,
         scan_queue(inbound, source, arguments.selector, arguments.count) as scan,
+        SendWindow(arguments.window, timeout, move_filter, scan.remove, moved) as window,
     ):
         for message in scan:
             if move_filter.has_moved(message):  # its priority has put it ahead of one that was there at the start
@@ -236,10 +230,8 @@ def forward_by_scan(
             outgoing = move_filter.copy(message)
             if arguments.target is None:
                 outgoing.properties.update(read_first_route(message))
-            send_copy(producer, outgoing, move_filter, timeout)
-            moved[str(producer.destination)] += 1
-            scan.remove()
-            if moved.total() == arguments.count:
+            window.send(producer, outgoing, scan.latest)
+            if window.sent == arguments.count:
                 break
     if scan.malformed and not arguments.selector:
         raise CommandError(f"{scan.malformed} message(s) remain on {source}, because they are malformed")
@@ -264,6 +256,8 @@ def move_within_broker(
                 origins = MoveTargets(connection, connection.create_session(), source, None)
                 forward_by_scan(connection, source, origins.producer_for, arguments, timeout, moved)
         else:
+            if arguments.window is not None:
+                print_error("--window has no effect, because this move uses transactions; --batch sets their size")
             # Attach to the target before the source, so that a missing or forbidden target is detected before any
             # message is fetched and uses up a delivery attempt.
             targets = MoveTargets(connection, session, source, target)

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import jmsish
 from tests.generated.sweep.case import Case, PlannedError
 from tests.generated.sweep.faults import DOWN, HOST, KINDS, UP, Fault, Proxy
-from tests.generated.sweep.programs import ONLY_BUNDLED, PROGRAMS
+from tests.generated.sweep.programs import ONLY_BUNDLED, ONLY_THREADED, PROGRAMS
 from tests.generated.sweep.simulation import SimulatedBroker, simulate
 from tests.support.jms.blocking import inline
 
@@ -152,6 +152,8 @@ def sweep(site, name, *, kinds=None, every=1, second_faults=2, seed=0):
     Each cut is then combined with `second_faults` random faults on the next connection.
     """
     if name in ONLY_BUNDLED and site.broker != "bundled":
+        return
+    if name in ONLY_THREADED and not site.is_threaded:
         return
     control = site.run(name)
     if not control.is_supported and site.broker != "bundled":

@@ -2,14 +2,16 @@
 
 import asyncio
 import inspect
+import io
 import logging
 import time
 import traceback
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, redirect_stderr, redirect_stdout, suppress
 
 import jmsish
 import jmsish.aio
 from jmsish import AcknowledgeMode, ConnectionLostError, OperationTimeoutError
+from jmsish.cli.main import main
 from tests.generated.sweep.faults import HOST
 from tests.generated.sweep.ledger import CONFIRMED, REFUSED, UNKNOWN, Ledger, outcome_of
 from tests.support.jms.blocking import inline
@@ -94,6 +96,20 @@ class Case:
     def template(self, failover):
         self._opened.append(self._api.JMSTemplate(**self._arguments(failover)))
         return self._opened[-1]
+
+    def command_url(self, is_direct=False, failover=False):
+        """Return a URL for the command line, with the credentials and the timeouts."""
+        options = self._arguments(failover=False)
+        login = "{username}:{password}@".format(**options) if options.get("username") else ""
+        address = f"{HOST}:{self.proxy.broker_port}" if is_direct else self._url.removeprefix("amqp://")
+        url = f"failover:(amqp://{login}{address})" if failover else f"amqp://{login}{address}"
+        timeouts = (f"jms.{name}Timeout={self.timeout * 1000:.0f}" for name in ("request", "send", "close", "connect"))
+        return f"{url}?{'&'.join(timeouts)}"
+
+    def run_command(self, *arguments):
+        with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
+            status = main(arguments)
+        self.expect(status == 0 or self.proxy.fired, "a command failed without a fault", output.getvalue())
 
     # Other applications, whose connection bypasses the proxy
 

@@ -1,4 +1,4 @@
-"""The programs of the sweep. Each runs on both APIs, and uses only public names."""
+"""The programs of the sweep. They use only public names and, apart from the commands, run on both APIs."""
 
 import itertools
 from contextlib import suppress
@@ -399,5 +399,21 @@ async def template_request(case, failover=False):
     _expect_few_failures(case, errors)
 
 
+# Commands
+
+
+@program(source={"breaks_source": True}, failover={"failover": True})
+async def move_command(case, breaks_source=False, failover=False):
+    """The faults hit the connection to the target, or the one to the source. Each message must stay in one at least."""
+    await case.seed(7)
+    source = case.command_url(is_direct=not breaks_source)
+    target = case.command_url(is_direct=breaks_source, failover=failover)
+    case.run_command("move", source, case.source.name, case.target.name, "--to-url", target, "--window", "3")
+    if not case.proxy.fired:
+        case.ledger.is_moving = True
+        case.ledger.sends = dict.fromkeys(case.ledger.seeded, CONFIRMED)
+
+
+ONLY_THREADED = {name for name in PROGRAMS if name.startswith("move_command")}
 ONLY_BUNDLED = {"outlive_requester", "poll_beside_former_listener"}
 """Other brokers may keep a deleted queue's producer attached, or handle a poll before the send that precedes it."""

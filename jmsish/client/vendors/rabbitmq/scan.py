@@ -8,6 +8,7 @@ A `ClientConsumer` would not do: it discards expired messages, and those above `
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from concurrent.futures import Future
 from typing import TYPE_CHECKING
 
@@ -67,9 +68,10 @@ class ScanLink(ControlLink):
         self._is_among_returned = bool(arrived) and _was_returned(arrived[-1])
         return arrived
 
-    def remove(self, delivery: Delivery) -> None:
+    def remove(self, deliveries: Sequence[Delivery]) -> None:
         self._check()
-        self.link.session.disposition(self._held.pop(delivery.id), ACCEPTED, True)
+        for delivery in deliveries:
+            self.link.session.disposition(self._held.pop(delivery.id), ACCEPTED, True)
 
     def close(self) -> Procedure[None]:
         """Return the held messages in their order, and detach. The end of the session would count as a failure."""
