@@ -30,17 +30,22 @@ class Contender(NamedTuple):
     size: int
     total: int
     bad_every: int = 0
+    retry: str | None = None
 
 
 SINGLE = Contender("Single messages, 30 threads, shared commit", "single", 1, 1500)
 LOOP = Contender("Hand-written loop of 100, no inbox", "loop", 100, 12_000)
 DRAMATIQ = Contender("Dramatiq, 30 threads, no inbox", "dramatiq", 1, 2500)
+BAD = Contender("Lists of 100, one message in 200 bad", "list", 100, 2400, bad_every=200)
 CONTENDERS = {
     "single": SINGLE,
     "list": Contender("Lists of 100", "list", 100, 10_000),
     "async-list": Contender("Lists of 100, asyncio", "async-list", 100, 10_000),
     "long-list": Contender("Lists of 500", "list", 500, 16_000),
-    "bad": Contender("Lists of 100, one message in 200 bad", "list", 100, 2400, bad_every=200),
+    "bad": BAD,
+    "held": BAD._replace(title="The same, with held retries", total=960, retry="hold"),
+    # A message's retries take 15 seconds, so a short run would miss most of them.
+    "requeued": BAD._replace(title="The same, with requeued retries", total=16_000, retry="requeue"),
     "loop": LOOP,
     "dramatiq": DRAMATIQ,
 }
@@ -74,7 +79,7 @@ class Bench:
         self._execute("TRUNCATE readings, jmsish_inbox")
         total, queue = max(int(contender.total * self._scale), 8 * contender.size, 16), f"in{uuid.uuid4().hex[:8]}"
         marks = [total // 4, total - total // 8]
-        arguments = self.server.url, queue, self._database_url, total, marks, contender.bad_every
+        arguments = self.server.url, queue, self._database_url, total, marks, contender.bad_every, contender.retry
         job = self._storers.Job(contender.kind, contender.size, *arguments)
         if contender is not DRAMATIQ:
             for name in (queue, f"{queue}.dead"):
@@ -124,7 +129,7 @@ def compare_rates(bench, contenders, options):
     for _ in range(options.repeat):
         for contender in contenders:
             runs[contender].append(bench.measure_rate(contender))
-    names = {SINGLE: "single messages", LOOP: "the loop", DRAMATIQ: "Dramatiq"}
+    names = {SINGLE: "single messages", LOOP: "the loop", DRAMATIQ: "Dramatiq", BAD: "DeadLetter"}
     references = [contender for contender in names if contender in runs]
     rows = []
     for contender, own in runs.items():

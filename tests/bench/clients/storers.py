@@ -40,6 +40,8 @@ class Job:
     total: int
     marks: list
     bad_every: int = 0
+    retry: str | None = None
+    """How a bad reading is retried, with the default backoff. With None, it is dead-lettered at once."""
 
     def list_readings(self):
         return [{"number": number, "note": "x" * 100} for number in range(self.total)]
@@ -63,7 +65,7 @@ class Meter:
 
 def insert_list(job, db, readings):
     if job.bad_every and any(map(job.is_bad, readings)):
-        raise jmsish.DeadLetter("a bad reading")
+        raise (ValueError if job.retry else jmsish.DeadLetter)("a bad reading")
     db.execute(INSERT_MANY, {"numbers": [r["number"] for r in readings], "notes": [r["note"] for r in readings]})
 
 
@@ -80,9 +82,11 @@ def run_single(job, meter):
 
 
 def run_list(job, meter):
-    outbox, worker = Outbox(create_engine(job.database_url)), jmsish.Worker(job.broker_url)
+    outbox = Outbox(create_engine(job.database_url))
+    # RabbitMQ needs delay queues for a requeue.
+    worker = jmsish.Worker(job.broker_url, declare=job.retry == "requeue")
 
-    @worker.listener(job.queue, list_size=job.size, middleware=[outbox.inbox])
+    @worker.listener(job.queue, list_size=job.size, retry=job.retry or "hold", middleware=[outbox.inbox])
     def store(readings: list[dict], context):
         insert_list(job, context.state["db"], readings)
         meter.add(len(readings))
