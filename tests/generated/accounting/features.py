@@ -10,6 +10,7 @@ FEATURES = {
     "database": ("sqlalchemy", "django", None),
     "api": ("threads", "asyncio", "coroutines"),
     "broker": ("jmsish", "artemis", "no-transactions", "rabbitmq"),
+    "exchange": (False, True),  # whether the events pass through an exchange of the system's own, if it is on RabbitMQ
     "typed": (False, True, "fallback"),
     "selector": (False, True),
     "key": ("id", "custom"),

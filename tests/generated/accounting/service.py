@@ -61,7 +61,7 @@ class Service:
             # With client IDs, the services use one name for different subscriptions.
             options["subscription"] = system.prefix + ("orders" if has_client_id else self.name)
             options |= {"durable": source != "shared", "shared": source != "durable"}
-        if source in ("topic", "durable"):
+        if system.reads_events_serially:
             options["concurrency"] = 1
         if source == "topic":
             options["retry"] = "hold"
@@ -168,6 +168,9 @@ class Service:
         if item.is_event and self.features.source == "wildcard" and item not in self.ledger.cured:
             if str(message.jms_destination) != self.system.topic(item.order):
                 self.ledger.problems.append(f"{item} names {message.jms_destination} as its topic")
+        first_sent = message.properties.get("jmsish_original_timestamp")
+        if (first_sent is None) == ("jmsish_original_destination" in message.properties):
+            self.ledger.problems.append(f"{item} has lost the time of its first send, or has inherited another's")
         self.system.on_call(number)
         return Call(message, item, number, count)
 

@@ -48,6 +48,8 @@ class System:
         self._choose = choose = random.Random(features.seed)
         self.api = stack.enter_context(blocking_api("sync" if features.api == "threads" else "aio"))
         self._start_broker()
+        is_rabbitmq = server.name == "rabbitmq" if server else declares
+        self._exchange = f"{self.prefix}shop" if features.exchange and is_rabbitmq else None
         self.database = None
         if features.database is not None:
             self.database = DATABASES[features.database](database_url, features)
@@ -71,6 +73,8 @@ class System:
         self._started = []
         self._exposed = []  # the workers that suffer the faults
         self.services = [Service(name, self) for name in names]
+        if self._exchange:
+            self._declare_exchange()
         calls = range(1, len(self.ledger.fates))
         self._faults = set(choose.sample(calls, MAX_FAULTS)) if features.faults else set()
         self._wants_restart = threading.Event()
@@ -117,6 +121,16 @@ class System:
             return f"blocked.{self.prefix}sink"
         return self.declare("sink", limited=True)
 
+    def _declare_exchange(self):
+        """Give each service's queue two bindings that match every event. A subscription makes its own binding."""
+        with jmsish.JMSTemplate(self.url, timeout=TIMEOUT) as template:
+            template.declare_exchange(self._exchange, "topic")
+            for service in self.services if self.features.source == "queue" else ():
+                template.declare_queue(service.events_queue)
+                for key in ("#", "*", f"{self.prefix}events"):
+                    template.bind_queue(service.events_queue, self._exchange, key)
+                template.unbind_queue(service.events_queue, self._exchange, "#")
+
     def _delete_queues(self):
         """Each quorum queue keeps files open."""
         for name in self._server.list_queues():
@@ -141,8 +155,16 @@ class System:
         lists = ("list_size", "list_wait") if self.features.list_size else ()
         return {name: getattr(self.features, name) for name in ("batch_size", "concurrency", "prefetch", *lists)}
 
+    @property
+    def reads_events_serially(self):
+        """Whether the source allows only one consumer, which the units of a listener could not share."""
+        can_share_commits = self._server is None or self._server.name == "artemis"
+        shares_consumer = not self._is_transacted or (self.features.batch_size == "shared" and can_share_commits)
+        return self.features.source == "topic" or (self.features.source == "durable" and not shares_consumer)
+
     def topic(self, order):
-        return f"topic://{self.prefix}events" + (f".{order}" if self.features.source == "wildcard" else "")
+        exchange = f"/exchanges/{self._exchange}/" if self._exchange else ""
+        return f"topic://{exchange}{self.prefix}events" + (f".{order}" if self.features.source == "wildcard" else "")
 
     def create_worker(self, is_exposed, **options):
         url, options = self._exposed_url if is_exposed else self.url, self._options | options
@@ -243,9 +265,9 @@ class System:
                 options["delivery_mode"] = jmsish.DeliveryMode.NON_PERSISTENT
             if order == 1 and self._server is None:
                 options["reply_to"] = gone
-            targets = (
-                [each.events_queue for each in self.services] if features.source == "queue" else [self.topic(order)]
-            )
+            targets = [self.topic(order)]
+            if features.source == "queue" and not self._exchange:
+                targets = [each.events_queue for each in self.services]
             sends += [((target, "{" if name in self.ledger.garbled else "{}"), options) for target in targets]
         if features.publisher == "outbox":
             self.database.publish(sends)
@@ -346,7 +368,7 @@ class System:
             ledger.check_outputs(may_repeat=has_cuts)
         else:
             ledger.check_outputs(may_repeat=not self._is_transacted and features.faults is not None)
-        is_serial = features.concurrency == 1 or features.source in ("topic", "durable")
+        is_serial = features.concurrency == 1 or self.reads_events_serially
         if features.successor == "events":  # two workers keep only a group's order, and only if the broker helps
             if self._server is not None or features.broker == "rabbitmq":
                 return

@@ -18,9 +18,13 @@ TESTED = [each if each in INCIDENTS else Features(**vars(each) | {"incident": No
 # Back pressure and long jobs are hardest on a shared commit, which no pair of features selects. A freeze is too long.
 PLAIN = {name: values[0] for name, values in FEATURES.items()} | {"database": None, "seed": 0}
 SHARED = PLAIN | {"batch_size": "shared", "concurrency": 3, "full": "trickle"}
+UNSHARED = PLAIN | {"source": "durable", "concurrency": 3, "groups": True}
 TESTED = [Features(**vars(each) | {"back_pressure": None}) for each in TESTED] + [
     Features(**SHARED | {"successor": "lines", "back_pressure": "slow_stop"}),
     Features(**SHARED | {"successor": "events", "back_pressure": "paused_message", "api": "coroutines"}),
+    # No pair of features selects an unshared subscription whose units share a consumer, either.
+    Features(**UNSHARED | {"batch_size": "shared"}),
+    Features(**UNSHARED | {"broker": "rabbitmq", "exchange": True}),
 ]
 # `context.fail` takes effect only in a list without the inbox, which no pair selects either.
 REPORTING = PLAIN | {"list_size": 20, "list_wait": 0.05, "failure": "fail", "workers": 2}
