@@ -17,7 +17,7 @@ from jmsish.contrib.keepalives import KEEPALIVES
 from jmsish.contrib.sql import SQL
 
 # InnoDB's default, which leaves a stop ten seconds of its minute.
-_MAX_WAIT_SECONDS = 50
+MAX_WAIT_SECONDS = 50
 _MIN_USER_TIMEOUT_SECONDS = 60
 _MAX_USER_TIMEOUT_SECONDS = 120
 _KEEPALIVE_NAMES = ("tcp_keepalives_idle", "tcp_keepalives_interval", "tcp_keepalives_count")
@@ -77,7 +77,7 @@ class _PostgreSQL(ServerLimits):
 
     def _choose_lock_timeout(self, timeout: float | None) -> str | None:
         """Return a limit that ends the wait before the worker reports a silent database, unless the user's does."""
-        seconds = min(0.9 * (timeout or math.inf), _MAX_WAIT_SECONDS)
+        seconds = min(0.9 * (timeout or math.inf), MAX_WAIT_SECONDS)
         if self._lock_seconds <= seconds:
             return None
         # The server would show a round number in a larger unit.
@@ -100,13 +100,13 @@ class _PostgreSQL(ServerLimits):
 class _MySQL(ServerLimits):
     def __init__(self, sql: SQL) -> None:
         rows = sql.query("SHOW VARIABLES LIKE 'innodb_lock_wait_timeout'")
-        self._waits_too_long = any(int(seconds) > _MAX_WAIT_SECONDS for _, seconds in rows)
+        self._seconds = int(rows[0][1]) if rows else 0
 
     def create_claim_limits(self, listener: ListenerFacts) -> ClaimLimits:
-        if not self._waits_too_long:
+        if self._seconds <= MAX_WAIT_SECONDS:
             return NO_LIMITS
         name = "@@session.innodb_lock_wait_timeout"
-        shorten = f"SET @jmsish_lock_wait = {name}, {name} = {_MAX_WAIT_SECONDS}"
+        shorten = f"SET @jmsish_lock_wait = {name}, {name} = {MAX_WAIT_SECONDS}"
         return ClaimLimits(statements=(shorten, f"SET {name} = @jmsish_lock_wait"))
 
 
@@ -115,7 +115,7 @@ class _SQLite(ServerLimits):
         ((self._milliseconds,),) = sql.query("PRAGMA busy_timeout")
 
     def create_claim_limits(self, listener: ListenerFacts) -> ClaimLimits:
-        limit = 1000 * _MAX_WAIT_SECONDS
+        limit = 1000 * MAX_WAIT_SECONDS
         if self._milliseconds <= limit:
             return NO_LIMITS
         return ClaimLimits(statements=(f"PRAGMA busy_timeout = {limit}", f"PRAGMA busy_timeout = {self._milliseconds}"))

@@ -8,10 +8,12 @@ from contextlib import contextmanager, suppress
 from jmsish._util.time import monotonic
 from jmsish.app.context import ListenerContext
 from jmsish.app.policy import ClaimHeld
-from jmsish.contrib.claim_limits import NO_LIMITS
+from jmsish.contrib.claim_limits import MAX_WAIT_SECONDS, NO_LIMITS
 from jmsish.contrib.database_errors import is_denied, is_lock_timeout, is_timeout
 from jmsish.contrib.sql import SQL, quote_table
 
+# By then, the server has ended any wait for a claim. To ask a silent one for the holder would only hang again.
+_SILENCE_SECONDS = MAX_WAIT_SECONDS + 5
 # Once the wait is over, no database says whom it was for. These find the transactions that are old enough.
 _FIND_HOLDERS = {
     # The details of another role's session are null.
@@ -86,7 +88,9 @@ class ClaimWait:
 
     def has_timed_out(self, error: BaseException) -> bool:
         """Return whether a held claim can be the cause of an error from before the handler."""
-        return is_lock_timeout(error) or (self._failed_after is not None and is_timeout(error))
+        if is_lock_timeout(error):
+            return True
+        return self._failed_after is not None and self._failed_after < _SILENCE_SECONDS and is_timeout(error)
 
     def find_holders(self, sql: SQL) -> None:
         """Ask the database who may hold the claim. Call this after a rollback."""

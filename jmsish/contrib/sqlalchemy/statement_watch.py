@@ -71,6 +71,9 @@ class StatementWatch:
         if context.connection is self._connection and context.dialect.name != "postgresql":
             error = context.original_exception
             if (context.statement or "").startswith(_SAVEPOINT_ENDS) or find_conflict(error) is error:
+                # Only SQLAlchemy's own error says that the connection was lost, which is no fault of the message.
+                if context.is_disconnect and context.sqlalchemy_exception is not None:
+                    error = context.sqlalchemy_exception
                 self._ended_by = self._ended_by or error
 
 

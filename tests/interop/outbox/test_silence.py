@@ -7,11 +7,11 @@ import uuid
 from contextlib import closing
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import event, text
 
 from tests.interop.support import slow
 from tests.support.app import run_until, wait_for
-from tests.support.outbox.outages import SilencingProxy
+from tests.support.outbox.outages import DatabaseAddress, SilencingProxy
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
 from tests.support.scenarios.outbox.held_claim_scenarios import (
     LIST,
@@ -158,31 +158,45 @@ def test_only_default_keepalives_of_the_drivers_socket_are_shortened(project, br
 @pytest.mark.parametrize(
     ("project", "option"), [("psycopg", "tcp_user_timeout"), ("asyncpg", "command_timeout")], indirect=["project"]
 )
-@pytest.mark.parametrize("statement", [b"COMMIT", *slow(b"ROLLBACK")])
-def test_unanswered_commit_or_rollback_fails_liveness(project, broker, caplog, statement, option):
-    calls = []
-
-    def arm(context):
-        calls.append(context.attempt)
-        proxy._trigger = statement
-        if statement == b"ROLLBACK" and len(calls) == 1:
-            raise ValueError("declined")
-
+def test_unanswered_commit_fails_liveness_and_names_the_drivers_option(project, broker, option):
     publish_orders(broker, "a")
-    with closing(SilencingProxy(project.engine.url.port, b"nothing yet")) as proxy:
+    with closing(SilencingProxy(project.engine.url.port, b"COMMIT")) as proxy:
         project.reconnect(connect_args={"port": proxy.port})
-        with create_worker(project, broker, 0.3, arm, time_limit=2, max_attempts=5, max_pause=None) as worker:
+        with create_worker(project, broker, 0.3, time_limit=2, max_attempts=5, max_pause=None) as worker:
             try:
-                wait_for(lambda: not worker.health.alive or worker.health.processed)
-                health = worker.health
+                wait_for(lambda: proxy.has_triggered and not worker.health.alive)
+                assert option in worker.health.problem
             finally:
                 proxy.cut()
             wait_for(lambda: worker.health.processed)
             assert worker.health.alive
-    if statement == b"COMMIT":
-        assert not health.alive
-        assert option in health.problem
     assert project.effects == ["a"]
+
+
+@pytest.mark.parametrize("is_repeat", [False, True])
+def test_unanswered_rollback_fails_liveness(project, broker, is_repeat):
+    """A failed handler's transaction is rolled back, and so is the one that has found a repeat."""
+
+    def decline(context):
+        address.silence()
+        raise ValueError("declined")
+
+    def silence_after_the_read(connection, cursor, statement, *_):
+        if is_repeat and statement.startswith("SELECT expires_at"):
+            address.silence()
+
+    if is_repeat:
+        project.sql(insert_record("a"))
+    publish_orders(broker, "a")
+    with closing(DatabaseAddress(project.engine.url.port)) as address:
+        project.reconnect(connect_args={"port": address.port})
+        event.listen(project.engine, "after_cursor_execute", silence_after_the_read)
+        with create_worker(project, broker, 0.05, decline, time_limit=0.5, backoff=600) as worker:
+            try:
+                wait_for(lambda: address._silent and not worker.health.alive)
+            finally:
+                address.cut()
+            wait_for(lambda: worker.health.alive)
 
 
 @pytest.mark.parametrize("time_limit", [None, 2])

@@ -49,7 +49,7 @@ def read_reports(caplog):
 class HeldClaimScenarios:
     @pytest.fixture(autouse=True)
     def _short_wait(self, project, monkeypatch):
-        monkeypatch.setattr(claim_limits, "_MAX_WAIT_SECONDS", 1 if project.vendor == "mysql" else 0.1)
+        monkeypatch.setattr(claim_limits, "MAX_WAIT_SECONDS", 1 if project.vendor == "mysql" else 0.1)
 
     @single_and_list
     def test_held_claim_costs_no_message(self, project, broker, caplog, options):
