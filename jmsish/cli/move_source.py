@@ -76,7 +76,7 @@ class MoveFilter:
             )
         outgoing = copy_for_forwarding(message)
         set_annotation(outgoing, _MOVE_ID, self._move_id)
-        if (sent_at := read_first_send_time(message, self.queue)) is not None:
+        if ORIGINAL_TIMESTAMP not in outgoing.properties and (sent_at := read_first_send_time(message, self.queue)):
             outgoing.properties[ORIGINAL_TIMESTAMP] = sent_at
         if has_expired(message, self._connection):
             outgoing.jms_expiration = 0

@@ -36,7 +36,7 @@ class SendWindow:
         moved: Gets the number of confirmed copies for each target.
 
     Attributes:
-        sent: The number of copies that have been sent.
+        count: The number of copies that have been added.
     """
 
     def __init__(
@@ -47,12 +47,13 @@ class SendWindow:
         acknowledge: Callable[[Sequence[Delivery]], None],
         moved: Counter[str],
     ) -> None:
-        self.sent = 0
+        self.count = 0
         self._size = size or 1
         self._timeout = timeout
         self._filter = move_filter
         self._acknowledge = acknowledge
         self._moved = moved
+        self._unsent: list[tuple[jmsish.MessageProducer, jmsish.Message, Delivery]] = []
         self._sends: deque[_Send] = deque()
         self._hint_at = monotonic() + _LONG_MOVE_SECONDS if size is None else float("inf")
 
@@ -69,52 +70,61 @@ class SendWindow:
 
     @property
     def is_empty(self) -> bool:
-        return not self._sends
+        return not (self._unsent or self._sends)
 
-    def send(self, producer: jmsish.MessageProducer, copy: jmsish.Message, original: Delivery) -> None:
-        """Send a copy, and wait until there is room for another. Raise `CommandError` if any send has failed."""
-        target = str(producer.destination)
-        try:
-            outcome = start_send(producer, copy, **send_options(copy))
-        except jmsish.JMSError as error:
-            raise self._describe_failure(target, error) from error
-        self._sends.append(_Send(original, target, outcome))
-        self.sent += 1
-        # The copy can come back to the source before its confirmation arrives.
-        self._filter.record_sent(copy)
-        if len(self._sends) >= self._size or self._sends[0].outcome.done():
-            self._settle_oldest()
-        if self.sent >= _MIN_MESSAGES_FOR_HINT and monotonic() >= self._hint_at:
+    def add(self, producer: jmsish.MessageProducer, copy: jmsish.Message, original: Delivery) -> None:
+        """Have a copy sent, and wait until there is room for another. Raise `CommandError` if a send fails."""
+        self._unsent.append((producer, copy, original))
+        self.count += 1
+        # Half a window goes out together, which saves writes here and in the broker. The other half stays in flight.
+        if 2 * len(self._unsent) >= self._size:
+            self._send()
+            self._settle(keep=self._size // 2)
+        if self.count >= _MIN_MESSAGES_FOR_HINT and monotonic() >= self._hint_at:
             self._hint_at = float("inf")
             print_error("this move waits for each message; --window 100 is faster, and --help says what it risks")
 
     def drain(self) -> None:
-        """Wait for all sends, and then raise the first failure. The target may have accepted later copies."""
-        failures = []
-        while self._sends:
-            try:
-                self._settle_oldest()
-            except CommandError as error:
-                failures.append(error)
-        if failures:
-            raise failures[0]
-
-    def _settle_oldest(self) -> None:
-        """Wait for the oldest send, and acknowledge its original with those of the confirmed sends that follow."""
-        sends = self._sends
-        oldest = sends.popleft()
+        """Send all copies, and wait for them. Raise `CommandError` if a send fails."""
         try:
-            await_confirmation(oldest.outcome, self._timeout)
-        except (jmsish.JMSError, CommandError) as error:
-            # Outcomes are reported in order, so each later send would only wait for another timeout.
-            if not oldest.outcome.done():
-                sends.clear()
-            raise self._describe_failure(oldest.target, error) from error
-        confirmed = [oldest]
-        while sends and sends[0].outcome.done() and sends[0].outcome.result() is None:
-            confirmed.append(sends.popleft())
-        self._moved.update(each.target for each in confirmed)
-        self._acknowledge([each.original for each in confirmed])
+            self._send()
+        finally:
+            self._settle(keep=0)
+
+    def _send(self) -> None:
+        """Send the waiting copies. After a failure, the rest are dropped, and their originals stay on the source."""
+        unsent, self._unsent = self._unsent, []
+        for producer, copy, original in unsent:
+            target = str(producer.destination)
+            try:
+                outcome = start_send(producer, copy, **send_options(copy))
+            except jmsish.JMSError as error:
+                raise self._describe_failure(target, error) from error
+            self._sends.append(_Send(original, target, outcome))
+            # The copy can come back to the source before its confirmation arrives.
+            self._filter.record_sent(copy)
+
+    def _settle(self, keep: int) -> None:
+        """Wait for all but the latest sends, and acknowledge the confirmed ones. Then raise the first failure."""
+        confirmed: list[Delivery] = []
+        failure: tuple[str, Exception] | None = None
+        while len(self._sends) > keep:
+            original, target, outcome = self._sends.popleft()
+            try:
+                await_confirmation(outcome, self._timeout)
+            except (jmsish.JMSError, CommandError) as error:
+                failure = failure or (target, error)
+                # Outcomes are reported in order, so each later send would only wait for another timeout.
+                if not outcome.done():
+                    self._sends.clear()
+            else:
+                confirmed.append(original)
+                self._moved[target] += 1
+        if confirmed:
+            self._acknowledge(confirmed)
+        if failure is not None:
+            target, cause = failure
+            raise self._describe_failure(target, cause) from cause
 
     def _describe_failure(self, target: str, error: Exception) -> CommandError:
         return CommandError(f"cannot move to {target}: {error}; the rest remain on {self._filter.queue}")

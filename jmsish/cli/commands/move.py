@@ -193,9 +193,9 @@ def forward(
         MoveConsumer(session, move_filter, arguments.selector) as consumer,
         SendWindow(arguments.window, timeout, move_filter, consumer.acknowledge, moved) as window,
     ):
-        while window.sent != arguments.count and not signals.received:
+        while window.count != arguments.count and not signals.received:
             if (message := consumer.receive()) is not None:
-                window.send(producer, move_filter.copy(message), consumer.latest)
+                window.add(producer, move_filter.copy(message), consumer.latest)
             elif window.is_empty:
                 break
             else:
@@ -222,16 +222,17 @@ def forward_by_scan(
         SendWindow(arguments.window, timeout, move_filter, scan.remove, moved) as window,
     ):
         for message in scan:
-            if move_filter.has_moved(message):  # its priority has put it ahead of one that was there at the start
-                scan.extend()
             if not move_filter.admit(message):
+                # A copy's priority has put it ahead of a message that was there at the start.
+                if move_filter.has_moved(message):
+                    scan.extend()
                 continue
             producer = producer_for(message)
             outgoing = move_filter.copy(message)
             if arguments.target is None:
                 outgoing.properties.update(read_first_route(message))
-            window.send(producer, outgoing, scan.latest)
-            if window.sent == arguments.count:
+            window.add(producer, outgoing, scan.latest)
+            if window.count == arguments.count:
                 break
     if scan.malformed and not arguments.selector:
         raise CommandError(f"{scan.malformed} message(s) remain on {source}, because they are malformed")

@@ -30,7 +30,7 @@ def test_copies_that_overtake_a_refused_one_are_not_repeated(route, monkeypatch,
     start_send, refusal = move_window.start_send, Future()
 
     def refuse_late(producer, copy, **options):
-        if copy.body == BODIES[2 + WINDOW]:
+        if copy.body == BODIES[WINDOW - 1]:
             refusal.set_result(jmsish.SendRejectedError("the queue is full"))
         return refusal if copy.body == BODIES[3] else start_send(producer, copy, **options)
 
@@ -38,7 +38,7 @@ def test_copies_that_overtake_a_refused_one_are_not_repeated(route, monkeypatch,
     route.fill()
     assert main(route.command) == 1
     moved, left = route.take_all()
-    assert moved == BODIES[:3] + BODIES[4 : 3 + WINDOW]
+    assert moved == BODIES[:3] + BODIES[4:WINDOW]
     assert sorted(moved + left) == BODIES
     assert capsys.readouterr().out == f"{len(moved)} to queue://orders\n"
 

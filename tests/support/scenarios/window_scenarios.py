@@ -43,10 +43,10 @@ class Route(NamedTuple):
             for body in bodies:
                 producer.send(body, properties=properties, on_completion=lambda *_: None)
 
-    def take_all(self, count=100):
-        """Return the bodies in the target and in the source."""
-        moved = drain_queue(self.url, self.target)
-        return moved, drain_queue(self.url, self.source, count - len(moved))
+    def take_all(self, at_least=0):
+        """Return the bodies in the target and in the source. `at_least` is the number to wait for in the target."""
+        moved = drain_queue(self.url, self.target, at_least)
+        return moved, drain_queue(self.url, self.source, len(BODIES) - len(moved))
 
 
 def create_route(way, url, source, target):
@@ -83,15 +83,16 @@ class WindowScenarios:
         route.fill(BODIES[:50])
         call_after_send(monkeypatch, "045", lambda: route.fill(BODIES[50:]))
         assert main(route.command) == 0
-        moved, left = route.take_all()
+        moved, left = route.take_all(at_least=50)
         assert moved + left == BODIES
 
     def test_stop_signal_repeats_nothing(self, route, monkeypatch):
         route.fill()
         call_after_send(monkeypatch, "050", lambda: signal.raise_signal(signal.SIGINT))
         assert main(route.command) == 130
-        assert drain_queue(route.url, route.target, 51) == BODIES[:51]
-        assert sorted(drain_queue(route.url, route.source, 49)) == BODIES[51:]
+        moved, left = route.take_all(at_least=51)
+        assert len(moved) <= 50 + WINDOW
+        assert moved + sorted(left) == BODIES
 
     @pytest.mark.slow
     def test_kill_loses_nothing(self, route):
