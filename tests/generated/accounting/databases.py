@@ -142,11 +142,11 @@ class SQLAlchemyDatabase(Database):
     def _execute(self, db, statement):
         db.execute(text(statement))
 
-    def publish(self, sends):
+    def publish(self, sends, method="send"):
         outbox = Outbox(self.engine)
         with Session(binds={Base: self.engine}) if self.features.engine == "binds" else Session(self.engine) as db:
             for arguments, options in sends:
-                outbox.send(db, *arguments, **options)
+                getattr(outbox, method)(db, *arguments, **options)
             db.commit()
 
     def relay(self, url, **options):
@@ -240,12 +240,12 @@ class DjangoDatabase(Database):
         with self._with_broker(url):
             return create_worker(**options)
 
-    def publish(self, sends):
+    def publish(self, sends, method="send"):
         from django.db import connection, transaction
 
         with transaction.atomic():
             for arguments, options in sends:
-                self.outbox.send(*arguments, **options)
+                getattr(self.outbox, method)(*arguments, **options)
         connection.close()
 
     def relay(self, url, **options):

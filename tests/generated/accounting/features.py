@@ -14,7 +14,8 @@ FEATURES = {
     "typed": (False, True, "fallback"),
     "selector": (False, True),
     "key": ("id", "custom"),
-    "publisher": ("template", "outbox"),
+    "publisher": ("template", "outbox", "send_many"),
+    "move_window": (None, 4),
     "forward": ("new", "message", "properties", "outbox"),
     "output": ("send", "reply"),
     "retry": ("hold", "requeue"),
@@ -65,7 +66,7 @@ CONFLICTS = {
     ("database", None): {
         "key": ["custom"],
         "relay_order": ["group"],
-        "publisher": ["outbox"],
+        "publisher": ["outbox", "send_many"],
         "forward": ["outbox"],
         "middleware": ["fail-outside", "twice-outside"],
         "session": ["commit", "close", "hooks"],
@@ -81,6 +82,7 @@ CONFLICTS = {
         "engine": ["begin-event", "binds", "options"],
         "pool": ["driver"],
     },
+    ("publisher", "send_many"): {"key": ["id"]},  # it cannot repeat a message ID
     ("pool", "driver"): {"api": ["coroutines"], "engine": ["begin-event"]},
     ("broker", "no-transactions"): {"retry": ["requeue"]},
     ("broker", "rabbitmq"): {"selector": [True]},

@@ -8,6 +8,7 @@ import time
 import uuid
 from collections import deque
 from contextlib import ExitStack, closing, nullcontext, redirect_stderr, redirect_stdout
+from itertools import groupby
 from urllib.parse import urlsplit
 
 import jmsish
@@ -272,9 +273,26 @@ class System:
         if features.publisher == "outbox":
             self.database.publish(sends)
             return
+        if features.publisher == "send_many":
+            self.database.publish(self._combine(sends), method="send_many")
+            return
         with jmsish.JMSTemplate(self.url, max_sessions=1) as template:
             for arguments, options in sends:
                 template.send(*arguments, **options)
+
+    def _combine(self, sends):
+        """Yield the arguments of `send_many` for each run of sends to one destination."""
+        if self.features.source == "queue":
+            sends = sorted(sends, key=lambda send: str(send[0][0]))
+        for target, run in groupby(sends, key=lambda send: send[0][0]):
+            messages = []
+            for (_, body), options in run:
+                message = jmsish.TextMessage(body)
+                message.jms_type = options["type"]
+                message.jms_reply_to = options.get("reply_to")
+                message.properties.update(options["properties"])
+                messages.append(message)
+            yield (target, messages), {"delivery_mode": options.get("delivery_mode")}
 
     def _wait_for_the_end(self, patience):
         self._progress_at = time.monotonic()
@@ -349,8 +367,9 @@ class System:
         # On RabbitMQ, the command finds the origin only in a queue without a delivery limit.
         finds_origin = self._declares or self._server is None or self._server.transactions
         targets = [] if finds_origin else [origin]
+        window = ["--window", str(self.features.move_window)] if self.features.move_window else []
         with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
-            status = run_command(["move", self.url, self._replay_queue, *targets])
+            status = run_command(["move", self.url, self._replay_queue, *targets, *window])
         assert status == 0, output.getvalue()
 
     def _check(self):
