@@ -22,6 +22,7 @@ from tests.bench import (
     soak,
     startup,
     transactions,
+    volume,
 )
 
 BENCHMARKS = {
@@ -29,6 +30,7 @@ BENCHMARKS = {
     "forwarding": forwarding,
     "concurrency": concurrency,
     "database": database,
+    "volume": volume,
     "commit-calls": commit_calls,
     "large-send": large_send,
     "broker": broker,
@@ -41,7 +43,7 @@ BENCHMARKS = {
     "startup": startup,
     "load": load,  # last, because it lowers the priority of this process
 }
-NEED_PEERS = ("forwarding", "concurrency", "database")
+NEED_PEERS = ("forwarding", "concurrency", "database", "volume")
 
 
 def main(arguments):

@@ -54,6 +54,8 @@ CONTENDERS = {
 class Bench:
     """A broker and a database, behind a proxy."""
 
+    keeps_inbox = False
+
     def __init__(self, stack, broker, options):
         from sqlalchemy import create_engine
 
@@ -70,16 +72,18 @@ class Bench:
         Outbox(engine).create_tables()
         self._execute(storers.CREATE_TABLE)
         port = stack.enter_context(delayed_port(self._postgres.port, options.delay / 1000))
-        self._database_url = url.replace(f":{self._postgres.port}/", f":{port}/")
+        self.database_url = url.replace(f":{self._postgres.port}/", f":{port}/")
 
     def _execute(self, statement):
         return self._postgres.execute(statement, self._database)
 
     def _prepare(self, contender):
-        self._execute("TRUNCATE readings, jmsish_inbox")
+        self._execute("TRUNCATE readings")
+        if not self.keeps_inbox:
+            self._execute("TRUNCATE jmsish_inbox")
         total, queue = max(int(contender.total * self._scale), 8 * contender.size, 16), f"in{uuid.uuid4().hex[:8]}"
         marks = [total // 4, total - total // 8]
-        arguments = self.server.url, queue, self._database_url, total, marks, contender.bad_every, contender.retry
+        arguments = self.server.url, queue, self.database_url, total, marks, contender.bad_every, contender.retry
         job = self._storers.Job(contender.kind, contender.size, *arguments)
         if contender is not DRAMATIQ:
             for name in (queue, f"{queue}.dead"):
