@@ -1,7 +1,8 @@
 """The application of `test_list_kills.py`, for `jmsish worker`. It is configured by `meters.json` in its folder.
 
 A reading is stored under the inbox, whose outbox sends a receipt, which is booked under the inbox again. Neither table
-has a unique key, so a repeat would show as a second row.
+has a unique key, so a repeat would show as a second row. With the setting `reports`, an idempotent handler without the
+inbox fills both tables instead, and passes its failures to `context.fail`.
 """
 
 import json
@@ -17,8 +18,9 @@ import jmsish
 from jmsish.contrib.sqlalchemy import Outbox
 
 config = json.loads(Path("meters.json").read_text())
-outbox = Outbox(create_engine(config["database"]))
-worker, relay = jmsish.Worker(), outbox.relay(os.environ["JMSISH_URL"], lease=1)
+engine = create_engine(config["database"])
+outbox = Outbox(engine)
+worker, relay = jmsish.Worker(declare=config["declare"]), outbox.relay(os.environ["JMSISH_URL"], lease=1)
 options = {"max_attempts": 2, "backoff": 0.01, "dead_letter": config["dead"], **config["flow"]}
 
 
@@ -40,7 +42,6 @@ wait_after_commit.takes_lists = True
 inbox_by_number = outbox.inbox.with_key(lambda message: message.properties["number"])
 
 
-@worker.listener(config["readings"], middleware=[wait_after_commit, inbox_by_number], **options)
 def store(readings: list[dict], context):
     context.state["db"].execute(text("INSERT INTO stored VALUES (:number, :value)"), readings)
     for reading in readings:
@@ -48,6 +49,27 @@ def store(readings: list[dict], context):
     if any(reading.get("crashes") for reading in readings):
         os.kill(os.getpid(), signal.SIGKILL)
     wait_in_trap("before-commit", context)
+
+
+def store_and_report(readings: list[dict], context):
+    with engine.begin() as db:
+        db.execute(text("LOCK stored IN EXCLUSIVE MODE"))
+        known = set(db.scalars(text("SELECT number FROM stored")))
+        for index, reading in enumerate(readings):
+            is_flaky = reading["number"] % 20 == 0 and context.attempt == 1
+            if reading["value"] < 0 or is_flaky:
+                context.fail(index, ValueError("refused"))
+            elif reading["number"] not in known:
+                known.add(reading["number"])
+                db.execute(text("INSERT INTO stored VALUES (:number, :value)"), reading)
+                db.execute(text("INSERT INTO booked VALUES (:number)"), reading)
+        wait_in_trap("before-commit", context)
+
+
+if config["reports"]:
+    worker.listener(config["readings"], middleware=[wait_after_commit], **options)(store_and_report)
+else:
+    worker.listener(config["readings"], middleware=[wait_after_commit, inbox_by_number], **options)(store)
 
 
 @worker.listener(config["receipts"], middleware=[outbox.inbox], **options)

@@ -46,12 +46,14 @@ class Meters(ExitStack):
         self._good, self._guilty, self._dead = [], [], []
         self._commands = 0
 
-    def start(self, processes, **flow):
+    def start(self, processes, reports=False, **flow):
         """Run `jmsish worker` in a folder of its own, which has its log and its traps."""
         self._commands += 1
         folder = self._folder / f"command-{self._commands}"
         folder.mkdir()
-        (folder / "meters.json").write_text(json.dumps(self._config | {"flow": flow}))
+        needs_delay_queues = self._server.name == "rabbitmq" and flow.get("retry") == "requeue"
+        config = self._config | {"flow": flow, "reports": reports, "declare": needs_delay_queues}
+        (folder / "meters.json").write_text(json.dumps(config))
         arguments = APPLICATION, f"{APPLICATION}:relay", "--processes", str(processes)
         command = self.enter_context(run_worker_command(folder, self._server.url, *arguments))
         command.folder = folder
@@ -95,6 +97,13 @@ class Meters(ExitStack):
         command.kill_child(pid)
         release(command, pid)
 
+    def kill_during_backoff(self, command):
+        """Kill all processes of a new command once an attempt has failed, while its retry is held or requeued."""
+        self.send_burst()
+        wait_for(lambda: count_retries(command))
+        for pid in list(command.pids):
+            command.kill_child(pid)
+
     def _read(self, table):
         with self._engine.connect() as connection:
             return Counter(connection.exec_driver_sql(f"SELECT number FROM {table}").scalars())
@@ -137,6 +146,10 @@ def read_counts(command, queue):
         )
         for name in ("processed", "skipped", "dead_lettered")
     }
+
+
+def count_retries(command):
+    return sum(value for key, value in scrape(command.url).items() if key[0] == "jmsish_worker_retried_total")
 
 
 def count_restarts(command):
@@ -205,4 +218,20 @@ def test_separate_commands_are_stopped_and_killed(meters):
     for command in commands:
         command.wait_until_ready()
         assert command.stop() == 0
+    meters.check()
+
+
+@pytest.mark.slow
+@on_all_brokers
+@pytest.mark.parametrize(("reports", "retry"), [(False, "requeue"), (True, "requeue"), (True, "hold")])
+def test_reported_failures_and_requeued_retries_survive_kills(meters, reports, retry):
+    command = meters.start(2, reports, list_size=50, list_wait=0.05, retry=retry, max_attempts=3, backoff=1)
+    command.wait_until_ready()
+    meters.kill_during_backoff(command)
+    for moment in MOMENTS:
+        meters.kill(command, moment)
+    meters.send_burst()
+    meters.wait_until_finished(command)
+    command.wait_until_ready()
+    assert command.stop() == 0
     meters.check()
