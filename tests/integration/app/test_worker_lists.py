@@ -16,7 +16,6 @@ from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.list_scenarios import (
     ListScenarios,
-    check_order_through_deployments,
     collect,
     fail_on,
     send_backlog,
@@ -66,13 +65,6 @@ def test_waiting_list_fills_where_the_prefetch_starts_at_zero(app, profile):
             site.send(*numbers(40))
             wait_for(lambda: calls)
     assert calls == [numbers(40)]
-
-
-@pytest.mark.slow
-def test_deployment_keeps_the_order_of_an_exclusive_quorum_queue(app):
-    with open_site(profile="rabbitmq") as site:
-        site.source = "exclusive"
-        check_order_through_deployments(site, app, jmsish.DependencyDown)
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,12 +14,12 @@ from tests.support.app import TIMEOUT, blocking_api, run_until, take, wait_for
 from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.list_scenarios import (
     ListScenarios,
-    check_order_through_deployments,
     collect,
+    fail_on,
     run_on_virtual_time,
     send_backlog,
 )
-from tests.support.scenarios.shared_commit_scenarios import numbers
+from tests.support.scenarios.shared_commit_scenarios import begin_stop, numbers
 
 LARGE = 110_000
 
@@ -48,8 +49,37 @@ class TestRealBrokers(ListScenarios):
 @pytest.mark.parametrize("is_cut", [False, True])
 @pytest.mark.parametrize("error", [jmsish.DependencyDown, *slow(KeyError)])
 def test_deployment_keeps_the_order_of_an_exclusive_queue(server, site, app, error, is_cut):
+    """Stop a worker whose list waits after `error`, and then two healthy successors. Check the order of the queue."""
     site.source = f"exclusive.{uuid.uuid4().hex}"
-    check_order_through_deployments(site, app, error, is_cut)
+    with jmsish.JMSTemplate(site.url) as jms:
+        jms.declare_queue(site.source, exclusive_consumer=True)
+    send_backlog(site, bodies := numbers(60))
+    first = app.Worker(site.relay_url)
+    collect(site, first, fail_on("0", error), list_size=40, backoff=3600, max_backoff=3600)
+    with run_on_virtual_time(first):
+        wait_for(lambda: first.health.paused or first.health.retried)
+        if is_cut:
+            site.cut_and_wait(first)
+    handled = []
+    for last in ("6", "20", bodies[-1]):
+        handled += _run_up_to(site, app.Worker(site.url), last)
+    assert handled == bodies
+
+
+def _run_up_to(site, worker, last):
+    """Stop a worker during its call for the body `last`, and return the bodies that it has handled."""
+    may_end = threading.Event()
+
+    def hold(bodies, context):
+        if last in bodies:
+            may_end.wait(TIMEOUT)
+
+    calls = collect(site, worker, hold, list_size=40)
+    with worker:
+        wait_for(lambda: calls and last in calls[-1])
+        begin_stop(worker)
+        may_end.set()
+    return sum(calls, [])
 
 
 @on_brokers("artemis", "classic-defaults", "rabbitmq:quorum")

@@ -73,39 +73,6 @@ def wait_until_in_flight(worker, count):
     wait_for(lambda: worker.health.listeners[0].in_flight == count)
 
 
-def check_order_through_deployments(site, app, error, is_cut=False):
-    """Stop a worker whose list waits after `error`, and then two healthy successors. Check the order of the queue."""
-    with jmsish.JMSTemplate(site.url) as jms:
-        jms.declare_queue(site.source, exclusive_consumer=True)
-    send_backlog(site, bodies := numbers(60))
-    first = app.Worker(site.relay_url)
-    collect(site, first, fail_on("0", error), list_size=40, backoff=3600, max_backoff=3600)
-    with run_on_virtual_time(first):
-        wait_for(lambda: first.health.paused or first.health.retried)
-        if is_cut:
-            site.cut_and_wait(first)
-    handled = []
-    for last in ("6", "20", bodies[-1]):
-        handled += _run_up_to(site, app.Worker(site.url), last)
-    assert handled == bodies
-
-
-def _run_up_to(site, worker, last):
-    """Stop a worker during its call for the body `last`, and return the bodies that it has handled."""
-    may_end = threading.Event()
-
-    def hold(bodies, context):
-        if last in bodies:
-            may_end.wait(TIMEOUT)
-
-    calls = collect(site, worker, hold, list_size=40)
-    with worker:
-        wait_for(lambda: calls and last in calls[-1])
-        begin_stop(worker)
-        may_end.set()
-    return sum(calls, [])
-
-
 class ListScenarios:
     @pytest.mark.parametrize("size", [7, 300])
     def test_backlog_gives_full_lists_in_order(self, site, app, size):
