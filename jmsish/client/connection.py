@@ -725,7 +725,8 @@ class ClientConnection:
         except BaseException as error:
             self.sessions.pop(session, None)
             session.closed = True
-            session.engine_session.end()
+            # A begin and an end that reach Artemis together corrupt its state of the whole connection.
+            session.begun.add_done_callback(lambda _: session.engine_session.end())
             if controller is not None and isinstance(error, JMSError) and error.scope == "session":
                 # Some brokers refuse the control link by ending the session.
                 raise no_coordinator_error(error, self.behind_router) from None

@@ -260,3 +260,15 @@ def test_rabbitmq_4_gets_no_topic_capability(profile, expected):
         *arguments, filters={}, capabilities=(), durable=False, browsing=False, presettled=False
     )
     assert source.capabilities == links.producer_target(*arguments).capabilities == expected
+
+
+@pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.TRANSACTED])
+def test_session_that_has_timed_out_ends_only_after_the_late_answer(mode):
+    peer = Peer(profile="artemis")
+    creating = peer.begin(peer.core.create_session(mode))
+    with pytest.raises(jmsish.OperationTimeoutError):
+        creating.throw(jmsish.OperationTimeoutError("no answer"))
+    (session,) = peer.core.engine.sessions.values()
+    assert not session.local_closed
+    assert peer.take_log()[-1] == "end"
+    assert peer.core.engine.sessions == {}
