@@ -65,15 +65,16 @@ def choose_redelivery(consumer: ClientConsumer) -> Requeue:
     return RedeliverLocally(consumer)
 
 
-def _repeat_subscription_credit(connection: ClientConnection) -> None:
-    """Restate the credit of each idle durable consumer. It is absolute, so this adds only what Classic has lost.
+def _repeat_credit(connection: ClientConnection) -> None:
+    """Restate the credit of idle consumers. It is absolute, so this adds only what Classic has lost.
 
-    Classic queues the end marker of a drain behind the subscription's backlog. Reaching it later, on any link, costs
-    one credit and writes no frame.
+    Classic queues the end marker of a drain behind the consumer's messages. Reaching it later costs one credit and
+    writes no frame. A durable subscription keeps that marker even for a later link.
     """
     for consumer in connection.list_consumers():
         link = consumer.link
-        if not consumer.is_durable or link is None or not (link.attached and link.remote_attached):
+        may_have_marker = consumer.is_durable or (consumer.drain.may_be_unread and not consumer.browsing)
+        if not may_have_marker or link is None or not (link.attached and link.remote_attached):
             continue
         is_draining = link.drain or consumer.drain.future is not None
         if link.credit > 0 and not (consumer.buffer or is_draining or consumer.closing) and link.current is None:
@@ -108,7 +109,7 @@ def blame_largest_send(connection: ClientConnection, error: JMSError) -> None:
 
 VENDOR = Vendor(
     redelivery=choose_redelivery,
-    on_tick=_repeat_subscription_credit,
+    on_tick=_repeat_credit,
     grant_for_poll=_grant_for_poll,
     forgets_detached_links=True,
     keeps_blocked_sends=True,

@@ -272,3 +272,16 @@ def test_session_that_has_timed_out_ends_only_after_the_late_answer(mode):
     assert not session.local_closed
     assert peer.take_log()[-1] == "end"
     assert peer.core.engine.sessions == {}
+
+
+@pytest.mark.parametrize(("polls_first", "repeated"), [(True, ["credit 1"]), (False, [])])
+def test_classic_is_reminded_of_credit_that_follows_an_unanswered_drain(polls_first, repeated):
+    peer = Peer(profile="activemq")
+    _, consumer = open_consumer(peer, prefetch=0)
+    peer.answers_drains = False
+    peer.enqueue(1)
+    peer.run(consumer.receive(None, wait=not polls_first))
+    consumer.set_listening(True)
+    peer.take_log()
+    peer.core.tick(peer.core.now + 1)
+    assert peer.take_log() == repeated
