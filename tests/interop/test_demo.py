@@ -1,21 +1,34 @@
-"""`jmsish demo --url` on real brokers."""
+"""`jmsish demo --url` and the examples of sessions on real brokers."""
+
+import subprocess
+import sys
 
 import pytest
 
 from tests.interop.lab.rows import run_demo
-from tests.interop.support import on_brokers
+from tests.interop.support import ROOT, on_brokers
+
+
+@pytest.fixture(params=["native", "proton"])
+def engine(request, monkeypatch):
+    if request.param == "proton":
+        pytest.importorskip("proton", reason="needs the proton extra")
+    monkeypatch.setenv("JMSISH_ENGINE", request.param)
 
 
 @on_brokers("artemis")
-@pytest.mark.parametrize("engine", ["native", "proton"])
-def test_demo_keeps_order_and_delivery_counts(server, engine, monkeypatch):
+@pytest.mark.parametrize("name", ["commit_and_rollback", "client_acknowledge", "transacted_worker"])
+def test_example_prints_the_same_as_on_the_bundled_broker(server, engine, name):
+    command = [sys.executable, ROOT / "examples" / f"{name}.py"]
+    assert subprocess.check_output([*command, server.url], text=True) == subprocess.check_output(command, text=True)
+
+
+@on_brokers("artemis")
+def test_demo_keeps_order_and_delivery_counts(server, engine):
     """About one run in twenty is out of order, because Artemis can handle new credit before a preceding release.
 
     Artemis also misses one count if the demo cuts the connection while a prefetched message's outcome is buffered.
     """
-    if engine == "proton":
-        pytest.importorskip("proton", reason="needs the proton extra")
-    monkeypatch.setenv("JMSISH_ENGINE", engine)
     for _ in range(4):
         summary = run_demo(server)
         assert summary["lost"] == summary["doubled"] == summary["altered"] == summary["left_over"] == 0

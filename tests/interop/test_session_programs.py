@@ -14,17 +14,21 @@ import pytest
 
 import jmsish
 from tests.interop.support import TIMEOUT, fill, on_brokers, retry_client_id, slow
+from tests.support.live_sender import LiveSender
 
 QUICK = 3
 SEEDS = [*range(QUICK), *slow(*range(QUICK, int(os.environ.get("JMSISH_PROGRAM_SEEDS", 30))))]
 STEPS = {"feed": 3, "send": 2, "receive": 8, "poll": 4, "commit": 3, "fail": 3, "reopen": 1, "reconnect": 1}
+LIVE_STEPS = STEPS | {"feed": 0, "receive": 16}
+"""A live sender feeds only a nearly empty queue, while the program goes on."""
 MAX_FAILURES = 6  # below every broker's default delivery limit
 
 
 class Program:
     """One session with one or two consumers. The model knows what is available, what is held and what has failed."""
 
-    def __init__(self, server, seed):
+    def __init__(self, server, seed, is_live):
+        self.is_live = is_live
         self.server, self.random = server, random.Random(seed)
         choose = self.random.choice
         self.mode = choose(
@@ -65,10 +69,14 @@ class Program:
 
     def feed(self):
         self.available += (bodies := self.create_bodies(self.random.randint(1, 6)))
-        fill(self.server.url, self.source, bodies)
+        if self.is_live:
+            self.sender.start(bodies)
+        else:
+            fill(self.server.url, self.source, bodies)
 
     def send(self):
         if self.is_transacted:
+            self.sender.wait()
             self.uncommitted += (bodies := self.create_bodies(1))
             with self.session.create_producer(self.source) as producer:
                 producer.send(*bodies)
@@ -141,7 +149,12 @@ class Program:
     def run(self):
         with ExitStack() as self.stack:
             self.connect(self.stack)
-            for step in self.random.choices(list(STEPS), list(STEPS.values()), k=40):
+            sender = LiveSender(self.server.url, self.source, jmsish.DeliveryMode.PERSISTENT)
+            self.sender = self.stack.enter_context(sender)
+            steps = LIVE_STEPS if self.is_live else STEPS
+            for step in self.random.choices(list(steps), list(steps.values()), k=40):
+                if self.is_live and len(self.available) < 2:
+                    self.feed()
                 self.trace.append(step)
                 getattr(self, step)()
             self.commit()
@@ -163,8 +176,9 @@ class Program:
 
 @on_brokers("artemis", "classic", "broker-j", "rabbitmq:quorum")
 @pytest.mark.parametrize("seed", SEEDS)
-def test_program_loses_repeats_and_reorders_nothing(server, seed):
-    program = Program(server, seed)
+@pytest.mark.parametrize("is_live", [False, True], ids=["backlog", "live"])
+def test_program_loses_repeats_and_reorders_nothing(server, seed, is_live):
+    program = Program(server, seed, is_live)
     try:
         program.run()
     finally:

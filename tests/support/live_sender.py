@@ -10,9 +10,10 @@ import jmsish
 class LiveSender:
     """Sends the requested bodies in order, from a thread and a connection of its own."""
 
-    def __init__(self, url, destination):
+    def __init__(self, url, destination, delivery_mode=jmsish.DeliveryMode.NON_PERSISTENT):
         self._connection = jmsish.connect(url, force_sync_send=True)
         self._producer = self._connection.create_session().create_producer(destination)
+        self._producer.delivery_mode = delivery_mode
         self._executor, self._sends = ThreadPoolExecutor(1), []
         self._random = random.Random(1)
 
@@ -33,4 +34,4 @@ class LiveSender:
     def _send(self, body):
         if self._random.random() < 0.5:
             time.sleep(self._random.random() / 1000)  # Varies which of the consumer's frames the message meets.
-        self._producer.send(body, delivery_mode=jmsish.DeliveryMode.NON_PERSISTENT)
+        self._producer.send(body)
