@@ -52,6 +52,7 @@ FEATURES = {
         "presettled",
         "purge",
     ),
+    "held_claim": (False, True),
     "back_pressure": (None, "slow_stop", "paused_message", "freeze"),
 }
 
@@ -65,6 +66,7 @@ _NOT_FOR_LISTS = {
 CONFLICTS = {
     ("database", None): {
         "key": ["custom"],
+        "held_claim": [True],
         "relay_order": ["group"],
         "publisher": ["outbox", "send_many"],
         "forward": ["outbox"],

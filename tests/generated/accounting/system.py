@@ -16,6 +16,7 @@ from jmsish.cli.main import main as run_command
 from tests.generated.accounting.back_pressure import BackPressure
 from tests.generated.accounting.databases import DATABASES
 from tests.generated.accounting.deployment import Deployment, has_stopped
+from tests.generated.accounting.held_claim import outlast_held_claim
 from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.ledger import GROUPS, Item, Ledger
 from tests.generated.accounting.service import MAX_FAULTS, Service
@@ -228,6 +229,8 @@ class System:
         self._check()
         if self.features.incident:
             self._run_incident()
+        if self.features.held_claim:
+            outlast_held_claim(self)
         if self.features.back_pressure:
             with jmsish.EmbeddedBroker() as own, BackPressure(own, self.api, self.flow, self._options) as incident:
                 getattr(incident, self.features.back_pressure)()

@@ -15,6 +15,9 @@ TESTED = [each if each in STORMS else Features(**vars(each) | {"storm": False}) 
 # The same goes for incidents, of which each runs once here.
 INCIDENTS = list({each.incident: each for each in TESTED if each.concurrency > 1}.values())
 TESTED = [each if each in INCIDENTS else Features(**vars(each) | {"incident": None}) for each in TESTED]
+# A held claim runs once for each library and API.
+HELD = list({(each.database, each.api): each for each in TESTED if each.held_claim}.values())
+TESTED = [each if each in HELD else Features(**vars(each) | {"held_claim": False}) for each in TESTED]
 # Back pressure and long jobs are hardest on a shared commit, which no pair of features selects. A freeze is too long.
 PLAIN = {name: values[0] for name, values in FEATURES.items()} | {"database": None, "seed": 0}
 SHARED = PLAIN | {"batch_size": "shared", "concurrency": 3, "full": "trickle"}
