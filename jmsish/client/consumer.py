@@ -436,7 +436,7 @@ class ClientConsumer(LinkOwner):
         """
         buffer, order = self.buffer, self.session.deliveries.order
         while buffer:
-            if order is not None and not order.admit_next(self):
+            if order is not None and order.is_active and not order.admit_next(self):
                 return None
             delivery = buffer.popleft()
             if self.session.deliveries.decode_or_discard(self, delivery):

@@ -28,7 +28,7 @@ from jmsish.client.vendors.artemis_stranding import Deadlines, IdleConsumers, fe
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, OperationTimeoutError
 
-_MAX_SOURCES = 64
+_MAX_SOURCES = 8
 """The number of queues above which the session forgets what it has returned to those that it no longer reads."""
 _MAX_RECORDED = 1000
 """After this many messages in a transaction, the delivery counts of the others must show that they were returned."""
@@ -46,6 +46,7 @@ class ArtemisOrder(OrderKeeper):
     """Records what a session returns, and fetches what `AwaitedMessages` needs for its choice."""
 
     def __init__(self, session: ClientSession) -> None:
+        self.is_active = False
         self._session = session
         self._idle = IdleConsumers(session)
         self._awaited: dict[Hashable, AwaitedMessages] = {}
@@ -66,12 +67,11 @@ class ArtemisOrder(OrderKeeper):
 
     def on_enlisted(self, consumer: ClientConsumer, payload: bytes) -> None:
         # Most transactions commit, so the fingerprints wait for a rollback.
-        if len(self._received) >= _MAX_RECORDED and len(payload) < _UNCOUNTED_BYTES:
-            self._last_received[consumer] = payload
-        elif len(payload) > EXCERPT_BYTES:
-            self._received.append((consumer, excerpt(payload)))
+        received = self._received
+        if len(received) < _MAX_RECORDED or len(payload) > _UNCOUNTED_BYTES:
+            received.append((consumer, payload if len(payload) <= EXCERPT_BYTES else excerpt(payload)))
         else:
-            self._received.append((consumer, payload))
+            self._last_received[consumer] = payload
 
     def on_transaction_ended(self, is_rolled_back: bool) -> None:
         if is_rolled_back:
@@ -85,20 +85,22 @@ class ArtemisOrder(OrderKeeper):
         rolled_back, self._rolled_back = self._rolled_back, []
         if self._session.closed:
             return
-        modified = [(each.link.context, each.payload) for each in failed]
-        released = [(each.link.context, each.payload) for each in unread]
+        self.is_active = True
+        received = rolled_back + [(each.link.context, each.payload) for each in failed]
         owners: dict[Hashable, set[ClientConsumer]] = {}
-        for consumer in {*consumers, *(owner for owner, _ in rolled_back + modified)}:
+        for consumer in {*consumers, *(owner for owner, _ in received)}:
             if not consumer.browsing:
                 owners.setdefault(consumer.source_key, set()).add(consumer)
         for source, group in owners.items():
             awaited = self._awaited.pop(source, None)
             if awaited is None:
                 awaited = AwaitedMessages(self._session.connection.options.stream_threshold is not None)
-            awaited.add(_select(rolled_back + modified, group), _select(released, group))
-            awaited.has_outcomes |= any(owner in group for owner, _ in modified + released)
+            own_received = [payload for owner, payload in received if owner in group]
+            own_unread = [each.payload for each in unread if each.link.context in group]
+            awaited.add(own_received, own_unread, max(map(max_stranded, group)))
+            awaited.has_outcomes |= bool(own_unread or failed)
             awaited.selectors.update(owner.selector for owner in group)
-            awaited.max_stranded = max(map(max_stranded, group))
+            # A rollback ends direct delivery, so only a stranded message could overtake it.
             if awaited and (awaited.has_outcomes or awaited.max_stranded):
                 self._awaited[source] = awaited
         if len(self._awaited) > _MAX_SOURCES:
@@ -120,6 +122,7 @@ class ArtemisOrder(OrderKeeper):
             if consumer.closed or self._session.has_sibling(consumer):
                 # A consumer that has delivered nothing has begun no order, and one without prefetch was only polling.
                 self._idle.watch(consumer, blocks_order=bool(consumer.delivered_count and consumer.prefetch))
+                self.is_active = True
 
     def _free_if_idle(self, consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
         link, buffer = consumer.link, consumer.buffer
@@ -165,7 +168,8 @@ class ArtemisOrder(OrderKeeper):
     # Before a delivery
 
     def admit_next(self, consumer: ClientConsumer) -> bool:
-        if not (self._awaited or self._idle.watched) or consumer.browsing:
+        self.is_active = bool(self._awaited or self._idle.watched)
+        if not self.is_active or consumer.browsing:
             return True
         buffer, source = consumer.buffer, consumer.source_key
         if self._list_blockers(consumer):
@@ -270,10 +274,6 @@ class ArtemisOrder(OrderKeeper):
                 # Only the broker knows whether this message or the reader's is the older, so both go back.
                 if consumer.buffer:
                     yield from self._session.requeue([consumer, reader], deadlines())
-
-
-def _select(messages: list[_Message], owners: set[ClientConsumer]) -> list[bytes]:
-    return [payload for owner, payload in messages if owner in owners]
 
 
 def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages) -> int:

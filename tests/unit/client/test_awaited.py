@@ -35,8 +35,7 @@ def without_id(body):
 )
 def test_choice_after_message_3_has_failed(unread, max_stranded, buffer, index):
     awaited = AwaitedMessages()
-    awaited.add(parse("3"), parse(unread))
-    awaited.max_stranded = max_stranded
+    awaited.add(parse("3"), parse(unread), max_stranded)
     assert awaited.choose(parse(buffer)) == index
 
 
@@ -45,8 +44,7 @@ def test_message_that_a_second_return_has_missed_keeps_its_place(buffer, index):
     awaited = AwaitedMessages()
     awaited.add(parse("1 2"), [])
     awaited.remove(*parse("1*"))
-    awaited.add(parse("1*"), parse("3"))
-    awaited.max_stranded = 1
+    awaited.add(parse("1*"), parse("3"), max_stranded=1)
     assert awaited.choose(parse(buffer)) == index
 
 
@@ -88,3 +86,15 @@ def test_unreadable_message_is_recognised(garbage):
     awaited = AwaitedMessages()
     awaited.add([], [garbage])
     assert awaited.choose([*parse("1"), garbage]) == 1
+
+
+def test_released_messages_that_come_back_in_order_need_no_fingerprints(monkeypatch):
+    awaited = AwaitedMessages()
+    awaited.add(parse("1"), parse("2"))
+    awaited.remove(*parse("1*"))
+    awaited.add([], parse("2 3"))
+    monkeypatch.delattr(AwaitedMessages, "_fingerprint")
+    for buffer in (parse("2 3 4 5"), parse("3"), parse("4 5 6")):
+        awaited.add([], buffer)
+        assert awaited.choose(buffer) == 0
+        assert awaited.remove(buffer[0])
