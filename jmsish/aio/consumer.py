@@ -59,15 +59,16 @@ class MessageConsumer(BaseConsumer, Closeable):
         if timeout == 0:
             return await self.receive_no_wait()
         seconds = to_timeout(timeout)
-        exclusive = self._session._exclusive
+        session = self._session
+        exclusive = session._exclusive
         if exclusive.is_polling:
             await exclusive.wait_for_poll()
         with exclusive:
-            delivery = None if self._session._driver.is_stale else self._receive_now()
+            delivery = None if session._driver.is_stale else self._receive_now()
             if delivery is None:
                 async with self._receiving:  # taken before yielding, so a concurrent close makes this return None
                     delivery = await self._receive_waiting(seconds)
-        return None if delivery is None else self._to_message(delivery)
+        return None if delivery is None else session._to_message(delivery)
 
     def _receive_now(self) -> Delivery | None:
         driver = self._session._driver

@@ -61,18 +61,19 @@ class MessageConsumer(BaseConsumer, Closeable):
         if timeout == 0:
             return self.receive_no_wait()
         seconds = to_timeout(timeout)
-        with self._session._exclusive:
-            driver = self._session._driver
+        session = self._session
+        with session._exclusive:
+            driver = session._driver
             with self._receiving:
                 driver.refresh()
                 delivery = driver.step(self._core.receive_now)
                 if delivery is not None:
-                    self._session._schedule_flush()
+                    session._schedule_flush()
                 else:
                     self._check_no_listener()
                     deadline = None if seconds is None else driver.time() + seconds
                     delivery = driver.run(self._core.receive(deadline))
-        return None if delivery is None else self._to_message(delivery)
+        return None if delivery is None else session._to_message(delivery)
 
     def receive_no_wait(self) -> Message | None:
         """Return the next message, or None if the broker has none available.
