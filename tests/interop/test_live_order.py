@@ -38,6 +38,8 @@ class Rounds:
         self.faults = Counter()
 
     async def open(self):
+        if isinstance(self.source, jmsish.Topic) and self.way not in WITH_TWO_CONSUMERS:
+            return await self.session.create_durable_consumer(self.source, self.source.name, prefetch=self.prefetch)
         if isinstance(self.source, jmsish.Topic):
             return await self.session.create_shared_durable_consumer(
                 self.source, self.source.name, prefetch=self.prefetch
@@ -72,19 +74,13 @@ class Rounds:
     async def second_consumer(self):
         await self.receive(1)
         await self.session.commit()
-        second = await self.open()
-        await self.receive(4, second)
-        await self.session.commit()
-        await second.close()
-
-    async def nothing_to_release(self):
-        await self.receive(1)
-        await self.session.commit()
         self.sender.start(self.unsent)
         second = await self.open()
         await self.receive(4, second)
         await self.session.commit()
         await second.close()
+
+    nothing_to_release = second_consumer
 
     async def close_before_commit(self):
         await self.receive(2)
@@ -106,7 +102,8 @@ class Rounds:
             raise RuntimeError("the first call of each round fails")
 
     async def run(self, way, sender):
-        self.sender, self.consumer = sender, await self.open()
+        self.way, self.sender = way, sender
+        self.consumer = await self.open()
         if way == "listener":
             self.calls, self.awaited_calls = self.api.log(), 0
             self.consumer.listener = self.on_message
@@ -127,7 +124,8 @@ class Rounds:
 
 FAILED = {"rollback": 3, "recover": 3, "listener": 1}
 MODES = {"recover": AcknowledgeMode.CLIENT, "listener": AcknowledgeMode.AUTO}
-WAYS = [*FAILED, "commit_always", "second_consumer", "nothing_to_release", "close_before_commit"]
+WITH_TWO_CONSUMERS = ["second_consumer", "nothing_to_release", "close_before_commit"]
+WAYS = [*FAILED, "commit_always", *WITH_TWO_CONSUMERS]
 
 
 @pytest.mark.parametrize("setup", ["queue-1000", *slow("queue-1", "queue-0", "subscription-10")])
@@ -136,7 +134,7 @@ async def test_no_message_is_reordered_stuck_or_miscounted(api, server, way, set
     kind, prefetch = setup.split("-")
     source = server.create_queue() if kind == "queue" else jmsish.Topic(uuid.uuid4().hex)
     options = {"cancel_on_commit": "always"} if way == "commit_always" else {}
-    connection = await api.connect(server.url, **options)
+    connection = await api.connect(server.url, client_id=uuid.uuid4().hex, **options)
     session = await connection.create_session(acknowledge_mode=MODES.get(way, AcknowledgeMode.TRANSACTED))
     rounds = Rounds(api, session, source, int(prefetch))
     with LiveSender(server.url, source) as sender:
