@@ -103,7 +103,7 @@ class Case:
         login = "{username}:{password}@".format(**options) if options.get("username") else ""
         address = f"{HOST}:{self.proxy.broker_port}" if is_direct else self._url.removeprefix("amqp://")
         url = f"failover:(amqp://{login}{address})" if failover else f"amqp://{login}{address}"
-        timeouts = (f"jms.{name}Timeout={self.timeout * 1000:.0f}" for name in ("request", "send", "close", "connect"))
+        timeouts = [f"jms.{name}={value}" for name, value in options.items() if name.endswith("_timeout")]
         return f"{url}?{'&'.join(timeouts)}"
 
     def run_command(self, *arguments):
