@@ -5,6 +5,8 @@ from contextlib import closing
 import pytest
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
+from jmsish.contrib.sqlalchemy import Outbox
+from tests.support.app import wait_for
 from tests.support.outbox.projects import AsyncSQLAlchemyProject
 from tests.support.scenarios.outbox.bulk_scenarios import BulkScenarios, read_bodies
 from tests.support.scenarios.outbox.large_table_scenarios import SQLiteLargeTableScenarios
@@ -36,3 +38,16 @@ def test_empty_iterable_begins_no_transaction(project):
     with Session(project.engine) as db:
         project.outbox.send_many(db, "orders", [])
         assert not db.in_transaction()
+
+
+def test_statistics_of_an_attached_database_are_corrected(project, broker, create_schema):
+    schema = create_schema()
+    outbox = Outbox(project.engine.execution_options(schema_translate_map={None: schema}))
+    outbox.create_tables()
+    with project.engine.begin() as connection:
+        outbox.send_many(connection, "orders", ["a", "b"])
+        connection.exec_driver_sql("ANALYZE")
+    with outbox.relay(broker.url) as relay, project.engine.connect() as connection:
+        wait_for(lambda: relay.health.sent == 2)
+        statistics = connection.exec_driver_sql(f"SELECT stat FROM {schema}.sqlite_stat1 WHERE tbl = 'jmsish_outbox'")
+        assert set(statistics.scalars()) == {"1000000 1"}
