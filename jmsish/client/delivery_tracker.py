@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import Future
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from jmsish.client.discards import Discard
@@ -419,7 +420,11 @@ class DeliveryTracker:
         if self.order is not None:
             self.order.on_returned(consumers, failed, unread)
         trace = self.session.connection.trace
-        for delivery in sorted([*failed_set, *unread], key=self.arrival_order):
+        returned = sorted([*failed_set, *unread], key=attrgetter("id"))
+        # The exact key costs a call for each message, and matters only if the IDs have wrapped around.
+        if returned and self.arrival_order(returned[0]) > self.arrival_order(returned[-1]):
+            returned.sort(key=self.arrival_order)
+        for delivery in returned:
             if delivery in failed_set:
                 self.settle(delivery, MODIFIED_FAILED)
             else:
