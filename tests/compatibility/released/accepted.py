@@ -1,6 +1,6 @@
 """The differences from a release that are accepted, and the tests of that release that notice each.
 
-Add one only if the upgrade page lists it, or if it lies outside the compatibility promises.
+Add one only if the upgrade page or the changelog lists it, or if it lies outside the compatibility promises.
 """
 
 from tests.compatibility.released.verdict import Difference
@@ -343,7 +343,7 @@ ACCEPTED = (
     ),
 )
 
-# The handlers in handlers/ that worked on a release. Later releases promise the opposite, as the upgrade page says:
+# The handlers in handlers/ that worked on a release. Later releases promise the opposite, as the changelog says:
 # a close keeps the session's changes, and a commit of the inbox's transaction dead-letters the message.
 ACCEPTED_HANDLERS = {
     "efbe165": ("close_without_commit", "commit_on_driver", "committing_truncate", "lock_tables"),
