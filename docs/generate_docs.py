@@ -56,11 +56,11 @@ def settings_table(cls, keys=None):
 def other_qpid_options():
     ignored = ", ".join(f"`{name}`" for name in sorted(WITHOUT_EFFECT))
     names = {}
-    for name, value_and_advice in QPID_UNSUPPORTED.items():
+    for name, (value, _) in QPID_UNSUPPORTED.items():
         if name not in QPID_NAMES:
-            names.setdefault(value_and_advice, []).append(f"`{name}`")
-    rows = [[", ".join(each), f"`{value}`" if value else "", advice] for (value, advice), each in names.items()]
-    unsupported = table(["Unsupported option", "Accepted value", "Alternative"], rows)
+            names.setdefault(value, []).append(f"`{name}`")
+    rows = [[", ".join(each), f"`{value}`" if value else ""] for value, each in names.items()]
+    unsupported = table(["Unsupported option", "Accepted value"], rows)
     return f"{unsupported}\n\nThese options are accepted and ignored: {ignored}."
 
 

@@ -31,6 +31,7 @@ from jmsish.client.vendors.rabbitmq.returns import MAX_RETURNS
 UNLIMITED = sys.maxsize
 _SUSPECT_CRASHES = 2  # a single crash is normal after a process was killed for any reason
 _LENIENT_MAX_CRASHES = 30
+# A loss counts against all that is held, so a bad network could push hundreds of good messages toward a limit.
 _MAX_HELD = 64
 _FAILURES_FOR_ORDER = 3
 _MIN_RETURNS_FOR_ORDER = 2

@@ -39,6 +39,7 @@ from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.types import Int, Symbol
 
 _SOLE_RETURN = Symbol("x-opt-jmsish-alone")  # its value is the count of returns for which the mark is valid
+# A fetch also runs at a stop, which a slow broker must not hold up for long.
 _FETCH_SECONDS = 5.0
 _MAX_CREDIT = 16  # a fetch's last request can bring up to this many messages that were never returned
 

@@ -1,5 +1,6 @@
 """Compare the reference pages with the code."""
 
+import ast
 import dataclasses
 import inspect
 import pkgutil
@@ -32,6 +33,14 @@ def test_every_public_class_is_in_the_api_reference(name):
     module = pkgutil.resolve_name(f"jmsish.{name}")
     classes = {export for export in module.__all__ if inspect.isclass(getattr(module, export))}
     assert classes - set(re.findall(r"[.`](\w+)", API_PAGES)) <= {"Broker", "ServerConnection", "Grant"}
+
+
+def test_worker_reference_has_each_listener_option_with_its_default():
+    table = read("docs/reference/worker.md").split("\n## ")[1]
+    documented = {}
+    for names, default in re.findall(r"^\| (`.*?`) \| `(.*?)` \|", table, re.MULTILINE):
+        documented.update(dict.fromkeys(re.findall(r"\w+", names), ast.literal_eval(default)))
+    assert documented == jmsish.Worker.listener.__kwdefaults__
 
 
 def test_every_policy_key_is_documented():
