@@ -157,7 +157,8 @@ class QueueManager:
         """Add a binding. With `is_strict`, the emulation checks the arguments and the user's permission."""
         binding = {"source": exchange, "destination_queue": name, "binding_key": key, "arguments": arguments or {}}
         path = "/bindings" + "?strict" * is_strict
-        yield from self.client.request(f"bind the queue {name!r} to {key!r}", "POST", path, binding)
+        action = f"bind the queue {name!r} to {key!r} on the exchange {exchange!r}"
+        yield from self.client.request(action, "POST", path, binding)
 
     def list_bindings(self, name: str, exchange: str, key: str, *, waits: bool = True) -> Procedure[list[Any]]:
         """Return the bindings with a key. From 4.2.9 and 4.3.3, this needs the permissions to create one (untested)."""
