@@ -140,3 +140,17 @@ async def test_no_message_is_reordered_stuck_or_miscounted(api, server, way, set
     with LiveSender(server.url, source) as sender:
         await rounds.run(way, sender)
     assert dict(rounds.faults) == {}
+
+
+@pytest.mark.parametrize(("behaviour", "properties"), [("plain", {"JMSXGroupID": "g"}), ("delayed", {})])
+def test_second_consumer_gets_a_backlog_with_groups_or_a_redelivery_delay(server, connection, behaviour, properties):
+    queue = server.create_queue(behaviour)
+    session = connection.create_session()
+    producer = session.create_producer(queue)
+    producer.send("first")
+    assert session.create_consumer(queue).receive(STUCK_SECONDS).body == "first"
+    second = session.create_consumer(queue)
+    producer.send("a")
+    producer.send("b", properties=properties)
+    producer.send("c")
+    assert [second.receive(STUCK_SECONDS).body for _ in range(3)] == ["a", "b", "c"]

@@ -7,7 +7,7 @@ modified outcome does not, so a new message can land among the returned ones.
     When                                                The session
     another message arrives before the returned ones    looks ahead, until `AwaitedMessages` can choose
     a requeue leaves a consumer without credit          fetches from it up to a returned message, and releases all
-    no message came as proof, and a sibling gets one    fetches from the idle consumer before it delivers that
+    no message came as proof, and a sibling gets one    first empties the queue, and fetches from the idle consumer
     the same, and a sibling finds the queue empty       fetches from the idle consumer, at growing intervals
 """
 
@@ -36,6 +36,8 @@ _UNCOUNTED_BYTES = 90_000
 """A little less than the size above which Artemis sends no delivery count."""
 _MIN_DIRECT, _MAX_DIRECT = 2, 64
 """How many direct deliveries in a row are allowed for. Each needs credit, so the number grows with the prefetch."""
+_MAX_BACKLOG = 16
+"""A consumer reads at most this far ahead to empty the queue for a fetch from an idle one."""
 _MAX_PASSES = 4
 """How often a requeue fetches from an idle consumer, if each fetch may have stranded another message."""
 
@@ -53,8 +55,8 @@ class ArtemisOrder(OrderKeeper):
         self._received: list[_Message] = []
         self._last_received: dict[ClientConsumer, bytes] = {}
         self._rolled_back: list[_Message] = []
-        self._checked_id: int | None = None
-        """The latest delivery that has waited for a fetch from the idle consumers."""
+        self._checked_ids: set[int] = set()
+        """The deliveries that have waited for the latest fetch from the idle consumers."""
         self._unanswered: tuple[AwaitedMessages, int | None] | None = None
         """What the latest look ahead was for, and its link's `drain_end`, if it has timed out."""
         self._gave_up_at: dict[ClientConsumer, int] = {}
@@ -189,22 +191,57 @@ class ArtemisOrder(OrderKeeper):
         return True
 
     def _list_blockers(self, consumer: ClientConsumer) -> list[ClientConsumer]:
-        if not self._idle.watched or consumer.buffer[0].id == self._checked_id:
+        if not self._idle.watched or consumer.buffer[0].id in self._checked_ids:
             return []
         return self._idle.list_blockers(consumer)
 
     def find_next(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
         deadlines = partial(self._session.connection.request_deadline, at_most)
         if blockers := self._list_blockers(consumer):
-            first = consumer.buffer[0]
-            if first.stream is None and read_group(consumer, first) is None:
-                yield from self._fetch_from_idle(consumer, blockers, deadlines)
-            else:  # A fetch would tie a new group to the idle consumer, or wait behind an unread body.
-                for blocker in blockers:
-                    self._idle.unblock(blocker)
-            self._checked_id = first.id
+            yield from self._check_blockers(consumer, blockers, deadlines)
         elif (awaited := self._awaited.get(consumer.source_key)) is not None:
             yield from self._look_ahead(consumer, awaited, deadlines)
+
+    def _check_blockers(
+        self, reader: ClientConsumer, blockers: list[ClientConsumer], deadlines: Deadlines
+    ) -> Procedure[None]:
+        """Fetch from the idle consumers if the reader can empty the queue, and otherwise stop waiting for them.
+
+        From a backlog, that fetch would take a good message. Artemis would tie its group to the idle consumer, and so
+        stop the queue, or apply a redelivery delay at its release.
+        """
+        buffer = reader.buffer
+
+        def must_give_up() -> bool:
+            if reader.closing or not reader.prefetch or len(buffer) >= _MAX_BACKLOG:
+                return True
+            # A fetch would wait behind an unread body, or could meet the first message of another group.
+            return any(each.stream is not None or read_group(reader, each) is not None for each in buffer)
+
+        is_empty = False
+        try:
+            if reader.drain.future is None:
+                with withhold_credit(reader):
+                    yield from fetch_until(reader, must_give_up, _MAX_BACKLOG, deadlines)
+                is_empty = not must_give_up()
+        finally:
+            # This includes a timeout, or else a slow broker would stop the reader.
+            if not is_empty:
+                self._idle.unblock(blockers)
+        if is_empty:
+            checked_ids = {each.id for each in buffer}
+            yield from self._fetch_from_idle(reader, blockers, deadlines)
+            self._checked_ids = checked_ids
+        # Competitors must get what exceeds the prefetch.
+        if len(buffer) > reader.prefetch > 0 and buffer[-1].complete and reader.drain.future is None:
+            awaited = self._awaited.get(reader.source_key)
+            if awaited is None or _move_next_to_front(reader, awaited):
+                self._release_all_but_first(reader)
+
+    def _release_all_but_first(self, consumer: ClientConsumer) -> None:
+        first = consumer.buffer.popleft()
+        self._session.deliveries.return_to_broker([consumer])
+        consumer.put_back(first)
 
     def _look_ahead(self, consumer: ClientConsumer, awaited: AwaitedMessages, deadlines: Deadlines) -> Procedure[None]:
         """Fetch an awaited message, or drop the record if all have expired, are delayed or have gone elsewhere."""
@@ -235,11 +272,9 @@ class ArtemisOrder(OrderKeeper):
                 self._awaited.pop(consumer.source_key, None)
             # A consumer without prefetch may keep only what it has asked for.
             if not consumer.prefetch and len(buffer) > requested and buffer[-1].complete:
-                first = buffer.popleft()
-                self._session.deliveries.return_to_broker([consumer])
-                consumer.put_back(first)
+                self._release_all_but_first(consumer)
                 if is_given_up:
-                    self._gave_up_at[consumer] = first.id
+                    self._gave_up_at[consumer] = buffer[0].id
         if not consumer.prefetch:
             consumer.ask_for(requested)
 

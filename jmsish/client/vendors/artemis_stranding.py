@@ -113,7 +113,9 @@ class IdleConsumers:
             if sibling not in self.watched and reader.selector in (None, sibling.selector):
                 self.watch(sibling, _POLL_IDLE_SECONDS)
         now = self._session.connection.now
-        return [each for each in self._list_idle(reader) if self.watched[each].due <= now]
+        due = [each for each in self._list_idle(reader) if self.watched[each].due <= now]
+        # Two different selectors usually divide the queue, so that neither consumer can hold the other's message.
+        return [each for each in due if each.selector is None or reader.selector in (None, each.selector)]
 
     def _list_idle(self, reader: ClientConsumer) -> list[ClientConsumer]:
         idle = []
@@ -127,8 +129,9 @@ class IdleConsumers:
                 idle.append(consumer)
         return idle
 
-    def unblock(self, consumer: ClientConsumer) -> None:
-        self.watched[consumer].blocks_order = False
+    def unblock(self, consumers: list[ClientConsumer]) -> None:
+        for consumer in self.watched.keys() & consumers:
+            self.watched[consumer].blocks_order = False
 
     def fetch(self, consumer: ClientConsumer, deadlines: Deadlines, is_quiet: bool) -> Procedure[None]:
         """Fetch one message from a watched consumer, and schedule the next fetch."""

@@ -2,7 +2,8 @@
 
 import pytest
 
-from jmsish import AcknowledgeMode, MessageFormatError, OperationTimeoutError
+from jmsish import AcknowledgeMode, MessageFormatError, OperationTimeoutError, Queue
+from jmsish.client.consumer import ClientConsumer
 from jmsish.client.vendors import artemis_order
 from tests.support.protocol.racing_peer import RacingPeer
 
@@ -216,3 +217,35 @@ def test_idle_consumer_is_offered_no_message_group():
     peer.send(3, group="a")
     assert receive(peer, second, 3) == "2 3 4"
     assert [line for line in peer.take_log() if line.startswith("released")] == []
+
+
+@pytest.mark.parametrize(("backlog", "group"), [(2, None), (30, None), (2, "a")])
+def test_idle_consumer_takes_nothing_from_a_backlog(backlog, group):
+    peer, session, _ = start(sent=1)
+    second = peer.consumer(session, 100)
+    peer.send()
+    peer.send(backlog, group=group)
+    assert receive(peer, second, 3) == "2 3 4"
+    assert [line for line in peer.take_log() if line.startswith("released")] == []
+
+
+def test_second_consumer_keeps_no_more_than_its_prefetch():
+    peer, session, _ = start(prefetch=1, sent=1)
+    second = peer.consumer(session, 1)
+    peer.send(4)
+    assert receive(peer, second, 1) == "2"
+    assert [entry.number for entry in peer.queue] == [3, 4, 5]
+    peer.is_direct = True
+    peer.script(credit=[1])
+    assert receive(peer, second, 4) == "3 4 5 6"
+
+
+def test_consumer_with_another_selector_is_left_alone():
+    peer = RacingPeer()
+    session = peer.session(AUTO)
+    first, second = (ClientConsumer(session, Queue("q"), prefetch=10, selector=f"size = {size}") for size in (1, 2))
+    peer.run(session.add_consumer(first))
+    peer.run(session.add_consumer(second))
+    used_credit = first.link.delivery_count
+    assert receive(peer, second, 1) == "none"
+    assert first.link.delivery_count == used_credit
