@@ -120,15 +120,16 @@ class ArtemisOrder(OrderKeeper):
         for consumer in consumers:
             # The commit, rollback or close has succeeded, and the next call reports a lasting failure.
             with suppress(JMSError):
-                yield from self._free_if_idle(consumer, deadline)
+                if self._must_free(consumer, consumers):
+                    yield from self._free(consumer, deadline)
             if consumer.closed or self._session.has_sibling(consumer):
                 # A consumer that has delivered nothing has begun no order, and one without prefetch was only polling.
                 self._idle.watch(consumer, blocks_order=bool(consumer.delivered_count and consumer.prefetch))
                 self.is_active = True
 
-    def _free_if_idle(self, consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
+    def _free(self, consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
         link, buffer = consumer.link, consumer.buffer
-        if link is None or buffer or not self._must_free(consumer):
+        if link is None or buffer:
             return
 
         def has_proof() -> bool:
@@ -151,12 +152,15 @@ class ArtemisOrder(OrderKeeper):
                 if buffer:
                     self._session.deliveries.return_to_broker([consumer])
 
-    def _must_free(self, consumer: ClientConsumer) -> bool:
+    def _must_free(self, consumer: ClientConsumer, requeued: Sequence[ClientConsumer]) -> bool:
         """Return whether the consumer's next credit may never come, or it cannot look ahead when that does."""
         if consumer.browsing or consumer.link_replaced or consumer.link is None:
             return False
         if consumer.closing:  # If its link is about to detach, Artemis requeues the stranded messages in order.
             return bool(consumer.unsettled or consumer.in_transaction) and consumer.source_key is not consumer
+        # What is stranded here can be older than what a fetch from a closed predecessor has brought and returned.
+        if any(each.closed and each.source_key == consumer.source_key for each in requeued):
+            return True
         return not consumer.prefetch or self._session.has_sibling(consumer) or bool(consumer.link.stream_threshold)
 
     def limits_prefetch(self, consumer: ClientConsumer) -> bool:

@@ -249,3 +249,11 @@ def test_consumer_with_another_selector_is_left_alone():
     used_credit = first.link.delivery_count
     assert receive(peer, second, 1) == "none"
     assert first.link.delivery_count == used_credit
+
+
+def test_message_stranded_at_the_successor_precedes_one_that_the_closed_consumer_fetches():
+    peer, session, first = start(prefetch=1, sent=1)
+    peer.run(first.close())
+    second = peer.consumer(session, 1)
+    peer.script(drain=[1], credit=[0, 0, 1])
+    assert receive(peer, second, 2) == "2 3"
