@@ -9,6 +9,7 @@ messages in the right order, so the rule only has to keep them ahead of the othe
     no awaited message and no redelivery                  not known yet           an awaited message may be on its way
     either of these, behind a higher priority             the higher priority     the broker means it to be first
     either of these, behind a missing message             the earlier of the two  a missing message may be stranded
+    an unread one behind an older one, none stranded      the older one           a detach has returned it
     a failed message's twin, which has never failed       the first message       without IDs, messages can be equal
     either of these                                       the first of them       those ahead have overtaken it
 
@@ -157,10 +158,14 @@ class AwaitedMessages:
     def _is_rightly_first(self, message: bytes) -> bool:
         if priority_of(message) > self._top_priority:
             return True
-        if self.max_stranded or self._creation_time is None:
+        return self._is_older(message, self._creation_time)
+
+    def _is_older(self, message: bytes, creation_time: int | None) -> bool:
+        # Senders' clocks can differ, so they have no say if a drain has just found the queue empty.
+        if self.max_stranded or creation_time is None:
             return False
         created = _read_creation_time(message)
-        return created is not None and created < self._creation_time
+        return created is not None and created < creation_time
 
     def _choose_among(self, ahead: list[bytes], returned: bytes) -> int:
         """Choose between a returned message and those that have arrived ahead of it."""
@@ -169,6 +174,8 @@ class AwaitedMessages:
             if priority_of(message) > priority:
                 return index
             if (other := self._fingerprint(message)) in self._missing and self._precedes(other, key):
+                return index
+            if key not in self._failed and self._is_older(message, _read_creation_time(returned)):
                 return index
         # Only a small message is certain to have a delivery count.
         is_counted = len(returned) < EXCERPT_BYTES and not self._ignores_bodies

@@ -139,6 +139,7 @@ async def test_no_message_is_reordered_stuck_or_miscounted(api, server, way, set
     rounds = Rounds(api, session, source, int(prefetch))
     with LiveSender(server.url, source) as sender:
         await rounds.run(way, sender)
+    await connection.close()
     assert dict(rounds.faults) == {}
 
 
