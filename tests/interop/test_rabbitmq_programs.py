@@ -99,17 +99,22 @@ def dead_letter_policy(server, vhost):
     server.declare_queue("orders", vhost=vhost, queue_type="quorum")
 
 
-def test_subscription_to_an_own_exchange(server, vhost, url, capsys):
+def test_subscription_to_an_own_exchange(server, vhost, url):
     server.manage("PUT", f"exchanges/{vhost}/billing", {"type": "topic"})
-    worker = load_worker(find_blocks(RABBITMQ_PAGE, "def archive("), url)
+    worker, archived = jmsish.Worker(url), []
+
+    @worker.listener(jmsish.Topic("/exchanges/billing/invoice.*"), subscription="archive", durable=True, shared=True)
+    def archive(message):
+        archived.append((message.annotations["x-routing-key"], message.body))
+
     with worker:
         pass  # The subscription keeps what is published after this stop.
     with jmsish.JMSTemplate(url) as jms:
-        with pytest.raises(jmsish.SendRejectedError):  # only the page's key is bound
+        with pytest.raises(jmsish.SendRejectedError):  # only the topic's key is bound
             jms.send("/exchanges/billing/refund.paid", "6")
         jms.send("/exchanges/billing/invoice.paid", "7")
     run_until(worker, processed=1)
-    assert capsys.readouterr().out == "invoice.paid 7\n"
+    assert archived == [("invoice.paid", "7")]
 
 
 @pytest.mark.usefixtures("dead_letter_policy")
