@@ -85,9 +85,10 @@ def create_dead_letter(message: Message, listener: Listener, decision: Decision,
         record[bookkeeping.ERROR] = _shorten(_describe(decision.error), MAX_ERROR_LENGTH - len(note)) + note
         record[bookkeeping.ERROR_TYPE] = error_type(decision.error)
         record[bookkeeping.ATTEMPTS] = attempts
+        # Near the size limit, this must not displace the origin, which a replay needs.
+        record[bookkeeping.ORIGINAL_TIMESTAMP] = bookkeeping.read_original_timestamp(message)
     record[ORIGINAL_DESTINATION] = str(source.destination)
     record[bookkeeping.ORIGINAL_MESSAGE_ID] = bookkeeping.read_original_id(message, source.destination)
-    record[bookkeeping.ORIGINAL_TIMESTAMP] = bookkeeping.read_original_timestamp(message)
     record[bookkeeping.ORIGINAL_TOPIC] = _name_topic(message)
     record |= bookkeeping.record_route(message.annotations)
     if source.destination.is_topic:

@@ -5,7 +5,7 @@ import pickle
 import pytest
 
 import jmsish
-from jmsish.app.bookkeeping import ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID, ORIGINAL_TIMESTAMP, ORIGINAL_TOPIC
+from jmsish.app.bookkeeping import ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID, ORIGINAL_TOPIC
 from tests.support.app import run_until, take, take_bodies, wait_for
 
 WAYS = {
@@ -154,9 +154,7 @@ def send_with_room_left(broker, room):
 @pytest.mark.slow
 @pytest.mark.parametrize("broker", [{"policy": {"max_message_size": LIMIT}}], indirect=True)
 @pytest.mark.parametrize("profile", ["jmsish", "solace"])
-@pytest.mark.parametrize(
-    ("room", "names"), [(300, {ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID, ORIGINAL_TIMESTAMP}), (0, set())]
-)
+@pytest.mark.parametrize(("room", "names"), [(300, {ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID}), (0, set())])
 def test_message_near_the_size_limit_is_dead_lettered_with_less_detail(app, broker, profile, room, names):
     worker = app.Worker(broker.url, profile=profile)
 
