@@ -100,6 +100,14 @@ ACCEPTED = (
         "(?s)^(?!.*in the left set).*in the right set",
         _tests("integration/monitoring/test_worker.py", "test_reference_lists_exactly_the_metrics_that_are_served"),
     ),
+    Difference(
+        'A listener with `list_size` accepts `retry="requeue"`.',
+        "1261658",
+        "DID NOT RAISE",
+        _tests(
+            "integration/app/test_worker_lists.py", "test_options_that_do_not_suit_lists_are_refused[options11-requeue]"
+        ),
+    ),
     # Corrections
     Difference(
         "Emulations follow their brokers more closely.",

@@ -43,11 +43,21 @@ _SINCE_0_3_0 = (*_SINCE_0_2_0, "tests/docs/test_recipes.py")
 _SINCE_0_5_0 = (*_SINCE_0_3_0, "tests/integration/testing")
 # 0.6.0 moved the tests of the manual and of the API into tests/compatibility.
 _SINCE_0_6_0 = tuple(re.sub(r"^tests/(?=docs/|api/)", "tests/compatibility/", path) for path in _SINCE_0_5_0)
+# A dead letter has gained the time of its first send. Failing on that would hide whether it can still be replayed.
+_ADDED_IN_0_8_0 = {
+    'assert properties.pop("jmsish_original_message_id")': (
+        'assert properties.pop("jmsish_original_timestamp") and properties.pop("jmsish_original_message_id")'
+    ),
+    '"ID:...", printed.err)': r'"ID:...", re.sub(r" \(first sent \S+\)", "", printed.err))',
+    '"ID:", text)': r'"ID:", re.sub(r" \(first sent \S+\)", "", text))',
+}
 _RENAMED_SINCE_0_6_0 = {
+    **_ADDED_IN_0_8_0,
     "system._PATIENCE_SECONDS": "system._EXPECTED_RECEIVE_SECONDS",
     '"choose_patience"': '"choose_confirm_seconds"',
 }
 _MOVED_IN_0_6_0 = {
+    **_ADDED_IN_0_8_0,
     "from jmsish import _time": "from jmsish._util import time as _time",
     "connection._core.declarer": 'getattr(connection._core.provisioner, "declarer", None)',
     **{f"jmsish._{name}": f"jmsish._util.{name}" for name in ("extras", "textio")},
@@ -159,6 +169,6 @@ _ALL = (
     Release("6a2b755", "0.4.0", _SINCE_0_3_0, replacements=_MOVED_IN_0_5_0, keyword=_TWO_VARIANTS),
     Release("7f1990c", "0.5.0", _SINCE_0_5_0, replacements=_MOVED_IN_0_6_0, keyword=_TWO_VARIANTS),
     Release("d6867f7", "0.6.0", _SINCE_0_6_0, replacements=_RENAMED_SINCE_0_6_0, keyword=_TWO_VARIANTS),
-    Release("1261658", "0.7.0", _SINCE_0_6_0),
+    Release("1261658", "0.7.0", _SINCE_0_6_0, replacements=_ADDED_IN_0_8_0),
 )
 RELEASES = {release.commit: release for release in _ALL}
