@@ -146,11 +146,10 @@ def test_listener_on_dlq_needs_its_high_limit(url, has_limit, capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", ["celery", "monitoring", "ordering", "outbox"])
+@pytest.mark.parametrize("page", ["celery", "ordering", "outbox"])
 def test_guide_that_runs_a_worker(url, tmp_path, page):
     source = find_blocks(f"docs/how-to/{page}.md", "")
     source = re.sub(r", delivery_delay=[\d.]+", "", source)  # RabbitMQ refuses it
-    source = source.replace("worker, broker)", "worker)")  # only the embedded broker can be monitored
     run_python("-c", STAND_IN.format(url=url) + source, cwd=tmp_path)
 
 
@@ -172,14 +171,15 @@ def test_portable_test_of_the_testing_guide(url, tmp_path, monkeypatch):
     ("page", "variable", "destination", "options"),
     [
         ("worker", "worker", "orders", {"json": {"id": 7, "lines": ["lamp"]}}),
-        ("worker", "create_worker", "events", {"json": {}, "type": "order.paid"}),
+        ("worker", "create_worker", "events", {"json": {}, "type": "order.placed"}),
         ("worker", "shipping", "parcels", {"json": {}}),
         ("retries", "worker", "payments", {"json": {"amount": 1}}),
-        ("dead-letters", "worker", "topic://order-events", {"json": {}}),
+        ("events", "mail", "topic://order-events", {"json": {}}),
     ],
 )
 def test_guide_that_defines_a_worker(url, tmp_path, page, variable, destination, options):
-    source = find_blocks(f"docs/how-to/{page}.md", "Worker(").replace('"amqp://localhost"', repr(url))
+    blocks = find_blocks(f"docs/how-to/{page}.md", "mail = " if page == "events" else "Worker(")
+    source = "import jmsish\n" + blocks.replace('"amqp://localhost"', repr(url))
     (tmp_path / "guide.py").write_text(source, "utf-8")
     command = ["-m", "jmsish", "worker", f"guide:{variable}", "--http", "127.0.0.1:0"]
     with running(command, tmp_path, url) as monitoring, jmsish.JMSTemplate(url) as jms:
