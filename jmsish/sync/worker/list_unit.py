@@ -257,6 +257,9 @@ class ListUnit(Unit):
             first.failure = None
             self._state.permits.end_call(self, self._now())
             self.reporter.on_failed_list(first, len(part.jobs), error)
+            # Artemis does not count every lost delivery, so after a reconnect these could form the same list again.
+            for job in part.jobs:
+                job.remember()
             plan.halve(part)
 
     # Settling

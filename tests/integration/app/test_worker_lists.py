@@ -11,6 +11,7 @@ import pytest
 import jmsish
 import jmsish.aio
 from jmsish.app.context import MessageList
+from jmsish.app.job import examine
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.scenarios.blame_scenarios import Site
@@ -487,3 +488,26 @@ def test_list_cannot_share_a_consumer_with_typed_listeners():
     worker.listener("in", type="order")(lambda message: None)
     with pytest.raises(ValueError, match="has a list_size"):
         worker.listener("in", list_size=10)(lambda messages: None)
+
+
+@pytest.mark.slow
+def test_failed_list_is_not_formed_again_after_a_loss_that_the_broker_has_not_counted(site, app, monkeypatch):
+    def examine_uncounted(message, *arguments):
+        message._delivery_count = 1  # as Artemis does at times
+        return examine(message, *arguments)
+
+    monkeypatch.setattr("jmsish.app.job.examine", examine_uncounted)
+    worker, calls = app.Worker(site.relay_url), []
+
+    @site.listen(worker, list_size=3, max_attempts=2)
+    def handle(bodies: list[str]):
+        calls.append(bodies)
+        if "1" in bodies:
+            site.cut_and_wait(worker)
+            raise KeyError
+
+    send_backlog(site, numbers(3))
+    with worker:
+        wait_for(lambda: ["2"] in calls or calls.count(numbers(3)) > 1)
+    assert calls == [numbers(3), ["0"], ["1"], ["1"], ["2"]]
+    assert take_bodies(site.url, "dead") == ["1"]
