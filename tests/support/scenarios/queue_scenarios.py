@@ -24,7 +24,7 @@ import jmsish
 from jmsish import Queue, QueueInfo, Topic
 from jmsish.cli.main import main
 from tests.support.app import TIMEOUT, blocking_api, take_bodies, wait_for
-from tests.support.relay import DOWN, Relay
+from tests.support.relay import DOWN, Relay, reset
 
 OPERATIONS = ("queue_info", "declare_queue", "purge_queue", "delete_queue")
 REMOVAL = re.compile(rb"PURGE|DELETE|removeAllMessages|removeMessages|destroyQueue")
@@ -61,7 +61,8 @@ class Trap(Relay):
                     self.before_passing()
                     self.sprung.set()
             sink.sendall(data)
-        self.cut()
+        # Not `cut`, because the client may have connected again before this thread sees the end.
+        reset([source, sink])
 
     def close(self):
         self.is_open.set()
