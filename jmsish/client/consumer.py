@@ -434,12 +434,13 @@ class ClientConsumer(LinkOwner):
 
         If this returns None and leaves messages in the buffer, they must wait for `OrderKeeper.find_next`.
         """
-        buffer, order = self.buffer, self.session.deliveries.order
+        buffer, deliveries = self.buffer, self.session.deliveries
+        order = deliveries.order
         while buffer:
             if order is not None and order.is_active and not order.admit_next(self):
                 return None
             delivery = buffer.popleft()
-            if self.session.deliveries.decode_or_discard(self, delivery):
+            if deliveries.decode_or_discard(self, delivery):
                 if self.check_delivery is not None and not self.check_delivery(delivery):
                     return None
                 self.delivered_count += 1
@@ -464,7 +465,10 @@ class ClientConsumer(LinkOwner):
         controller = session.controller
         if (controller is not None and controller.accepted is None and not self.is_shared) or session.is_listening:
             return None
-        return self._deliver_next()
+        # The same as `_deliver_next`, without the cost of that call for every message.
+        if (delivery := self.take()) is not None:
+            session.deliveries.on_delivered(self, delivery)
+        return delivery
 
     def _deliver_next(self, read: ReadBody | None = None) -> Delivery | None:
         delivery = self.take()
