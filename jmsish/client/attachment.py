@@ -4,6 +4,7 @@
     a probe has ended, or may have caused a refusal         the broker's detach
     the broker redirects the link, or ends it as idle       the broker's detach
     only a detach can return messages for a sibling         the broker's detach
+    a release would delay the messages on Artemis           the broker's detach
     the transaction coordinator is unreachable              `resume`
 
 `link_state` has the life of the consumer itself, and `recovery` restores its link after a lost connection.
@@ -153,7 +154,7 @@ class LinkAttachment:
         if consumer.closing:
             consumer.on_link_ended(None)
         elif session.is_active and consumer.reattach_policy.should_reattach(error, consumer.attached.done()):
-            self._reattach()
+            self._attach_after_detach()
         else:
             consumer.on_link_ended(self._detach_error(error))
 
@@ -175,7 +176,7 @@ class LinkAttachment:
             hint += connection.provisioner.missing_queue_hint(consumer.destination, error)
         return error_from_peer(consumer.label, error, "link", hint=hint)
 
-    def _reattach(self) -> None:
+    def _attach_after_detach(self) -> None:
         consumer = self._consumer
         connection, prefetched = consumer.session.connection, len(consumer.buffer)
         consumer.drop_link()
@@ -216,13 +217,17 @@ class LinkAttachment:
     def release_by_reattaching(self) -> Procedure[None]:
         """Let a sibling have the unread messages, if only a detach can return them."""
         consumer = self._consumer
+        if consumer.can_release_by_detaching and consumer.may_hold_unread:
+            yield from self.reattach(consumer.session.connection.request_deadline())
+
+    def reattach(self, deadline: float | None) -> Procedure[None]:
+        """Replace the link, so that the broker takes back everything that it has assigned to it."""
+        consumer = self._consumer
         link = consumer.link
-        if not consumer.can_release_by_detaching or consumer.closing or link is None or not consumer.attached.done():
-            return
-        if link.attached and consumer.may_hold_unread:
+        if link is not None and link.attached and consumer.attached.done() and not consumer.closing:
             consumer.attached = StepFuture()
             self._replace_link(link, closed=not consumer.is_durable)
-            yield consumer.attached, consumer.session.connection.request_deadline()
+            yield consumer.attached, deadline
 
     def _replace_link(self, link: Link, closed: bool) -> None:
         consumer = self._consumer

@@ -143,15 +143,105 @@ async def test_no_message_is_reordered_stuck_or_miscounted(api, server, way, set
     assert dict(rounds.faults) == {}
 
 
-@pytest.mark.parametrize(("behaviour", "properties"), [("plain", {"JMSXGroupID": "g"}), ("delayed", {})])
-def test_second_consumer_gets_a_backlog_with_groups_or_a_redelivery_delay(server, connection, behaviour, properties):
+def receive_bodies(consumer, count):
+    return [consumer.receive(STUCK_SECONDS).body for _ in range(count)]
+
+
+@pytest.mark.parametrize("prefetch", [0, 1, 1000])
+@pytest.mark.parametrize(("behaviour", "properties"), [("plain", {"JMSXGroupID": "g"}), ("postponed", {})])
+def test_second_consumer_gets_backlogs_with_groups_or_a_redelivery_delay(
+    server, connection, behaviour, properties, prefetch
+):
     queue = server.create_queue(behaviour)
     session = connection.create_session()
     producer = session.create_producer(queue)
     producer.send("first")
-    assert session.create_consumer(queue).receive(STUCK_SECONDS).body == "first"
-    second = session.create_consumer(queue)
-    producer.send("a")
-    producer.send("b", properties=properties)
-    producer.send("c")
-    assert [second.receive(STUCK_SECONDS).body for _ in range(3)] == ["a", "b", "c"]
+    assert receive_bodies(session.create_consumer(queue), 1) == ["first"]
+    second = session.create_consumer(queue, prefetch=prefetch)
+    for _ in range(2):
+        producer.send("a")
+        for body in "bcde":
+            producer.send(body, properties=properties)
+        assert receive_bodies(second, 5) == list("abcde")
+
+
+def test_second_consumer_that_takes_one_message_leaves_the_others_undelayed_and_uncounted(server, connection):
+    queue = server.create_queue("postponed")
+    session = connection.create_session()
+    first, producer = session.create_consumer(queue), session.create_producer(queue)
+    producer.send("first")
+    assert receive_bodies(first, 1) == ["first"]
+    with session.create_consumer(queue) as second:
+        for body in "abcd":
+            producer.send(body)
+        assert receive_bodies(second, 1) == ["a"]
+    messages = [first.receive(STUCK_SECONDS) for _ in range(3)]
+    assert [(message.body, message.delivery_count) for message in messages] == [("b", 1), ("c", 1), ("d", 1)]
+
+
+@pytest.mark.parametrize("prefetch", [1, 1000])
+def test_second_consumer_of_a_last_value_queue_gets_the_latest_values(server, connection, prefetch):
+    queue = server.create_queue("latest")
+    session = connection.create_session()
+    producer = session.create_producer(queue)
+    producer.send("first")
+    assert receive_bodies(session.create_consumer(queue), 1) == ["first"]
+    second = session.create_consumer(queue, prefetch=prefetch)
+    for key in "abcd":
+        producer.send(f"old {key}", properties={"key": key})
+    assert receive_bodies(second, 1) == ["old a"]
+    for key in "bcd":
+        producer.send(f"new {key}", properties={"key": key})
+    assert receive_bodies(second, 3) == ["new b", "new c", "new d"]
+
+
+def test_recover_without_prefetch_delays_only_the_failed_message(server, connection):
+    queue = server.create_queue("postponed")
+    session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
+    consumer, producer = session.create_consumer(queue, prefetch=0), session.create_producer(queue)
+    producer.send("bad")
+    assert receive_bodies(consumer, 1) == ["bad"]
+    session.recover()
+    for body in "abcd":
+        producer.send(body)
+    assert receive_bodies(consumer, 4) == list("abcd")
+
+
+@pytest.mark.parametrize("selector", [None, "colour = 'red'"])
+def test_wait_of_a_consumer_delays_nothing_for_one_with_another_selector(server, connection, selector):
+    queue = server.create_queue("postponed")
+    session = connection.create_session()
+    red = session.create_consumer(queue, selector=selector)
+    blue = session.create_consumer(queue, selector="colour = 'blue'")
+    session.create_producer(queue).send("red", properties={"colour": "red"})
+    assert blue.receive_no_wait() is None
+    assert receive_bodies(red, 1) == ["red"]
+
+
+def test_no_message_stays_with_an_idle_consumer_whose_selector_overlaps(server, connection):
+    queue = server.create_queue()
+    session = connection.create_session()
+    first, messages = session.create_consumer(queue, selector="JMSPriority > 1"), []
+    with LiveSender(server.url, queue) as sender:
+        for number in range(ROUNDS):
+            sender.start([str(number)])
+            with session.create_consumer(queue, selector="JMSPriority > 2") as second:
+                messages.append(second.receive(STUCK_SECONDS))
+    first.close()
+    assert [(each.body, each.delivery_count) for each in messages] == [(str(each), 1) for each in range(ROUNDS)]
+
+
+@pytest.mark.parametrize(
+    ("behaviour", "has_groups", "prefetch"), [("plain", True, 1), ("plain", True, 1000), ("postponed", False, 1)]
+)
+def test_commit_takes_nothing_from_a_backlog_for_an_idle_consumer(server, connection, behaviour, has_groups, prefetch):
+    queue = server.create_queue(behaviour)
+    session = connection.create_session(transacted=True)
+    session.create_consumer(queue)
+    second = session.create_consumer(queue, prefetch=prefetch)
+    producer = connection.create_session().create_producer(queue)
+    for body in "abcd":
+        producer.send(body, properties={"JMSXGroupID": body} if has_groups else {})
+    for body in "abcd":
+        assert receive_bodies(second, 1) == [body]
+        session.commit()

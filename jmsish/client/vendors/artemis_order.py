@@ -7,6 +7,7 @@ modified outcome does not, so a new message can land among the returned ones.
     When                                                The session
     another message arrives before the returned ones    looks ahead, until `AwaitedMessages` can choose
     a requeue leaves a consumer without credit          fetches from it up to a returned message, and releases all
+    a consumer without prefetch first recovers          fetches and releases one message; see `artemis_delay`
     no message came as proof, and a sibling gets one    first empties the queue, and fetches from the idle consumer
     the same, and a sibling finds the queue empty       fetches from the idle consumer, at growing intervals
 """
@@ -24,6 +25,7 @@ from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import OrderKeeper
 from jmsish.client.session import ClientSession
+from jmsish.client.vendors.artemis_delay import DelayEvidence
 from jmsish.client.vendors.artemis_stranding import Deadlines, IdleConsumers, fetch_until, max_stranded, withhold_credit
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, OperationTimeoutError
@@ -55,15 +57,11 @@ class ArtemisOrder(OrderKeeper):
         self._received: list[_Message] = []
         self._last_received: dict[ClientConsumer, bytes] = {}
         self._rolled_back: list[_Message] = []
-        self._checked_ids: set[int] = set()
-        """The deliveries that have waited for the latest fetch from the idle consumers."""
         self._unanswered: tuple[AwaitedMessages, int | None] | None = None
         """What the latest look ahead was for, and its link's `drain_end`, if it has timed out."""
-        self._gave_up_at: dict[ClientConsumer, int] = {}
-        """The delivery at which a consumer without prefetch has looked ahead in vain, and released what it fetched.
-
-        A redelivery delay would delay those messages, so it does not do that again until a returned one comes back.
-        """
+        self._delay = DelayEvidence()
+        self._has_recovered = False
+        """Whether the latest return included a failed message."""
 
     # Recording
 
@@ -87,7 +85,8 @@ class ArtemisOrder(OrderKeeper):
         rolled_back, self._rolled_back = self._rolled_back, []
         if self._session.closed:
             return
-        self.is_active = True
+        self.is_active, self._has_recovered = True, bool(failed)
+        self._delay.on_returned(consumers)
         received = rolled_back + [(each.link.context, each.payload) for each in failed]
         owners: dict[Hashable, set[ClientConsumer]] = {}
         for consumer in {*consumers, *(owner for owner, _ in received)}:
@@ -117,17 +116,19 @@ class ArtemisOrder(OrderKeeper):
     # The end of a requeue
 
     def free_stranded(self, consumers: Sequence[ClientConsumer], deadline: float | None) -> Procedure[None]:
+        has_recovered = self._has_recovered
         for consumer in consumers:
             # The commit, rollback or close has succeeded, and the next call reports a lasting failure.
             with suppress(JMSError):
                 if self._must_free(consumer, consumers):
-                    yield from self._free(consumer, deadline)
+                    yield from self._free(consumer, deadline, has_recovered and self._delay.must_test(consumer))
             if consumer.closed or self._session.has_sibling(consumer):
                 # A consumer that has delivered nothing has begun no order, and one without prefetch was only polling.
                 self._idle.watch(consumer, blocks_order=bool(consumer.delivered_count and consumer.prefetch))
                 self.is_active = True
 
-    def _free(self, consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
+    def _free(self, consumer: ClientConsumer, deadline: float | None, must_fetch: bool) -> Procedure[None]:
+        """Fetch and release what may be stranded. With `must_fetch`, fetch one message even if none can be."""
         link, buffer = consumer.link, consumer.buffer
         if link is None or buffer:
             return
@@ -137,13 +138,16 @@ class ArtemisOrder(OrderKeeper):
             return awaited is not None and any(awaited.is_from_latest_return(each.payload) for each in buffer)
 
         for _ in range(_MAX_PASSES):
-            if consumer.link is not link or not link.drained_credit:
+            if consumer.link is not link or not (link.drained_credit or must_fetch):
                 return
+            must_fetch, has_returned = False, consumer.source_key in self._awaited
             # If nothing was returned, the first arrival goes back to serve as the next pass's proof.
-            limit = link.drained_credit if consumer.source_key in self._awaited else 1
+            limit = max(link.drained_credit, 1) if has_returned else 1
             drain_end = link.drain_end
             try:
                 yield from fetch_until(consumer, has_proof, limit, lambda: deadline)
+                if has_returned and not consumer.prefetch:
+                    self._delay.on_tested(consumer, has_proof())
                 if not buffer:
                     return
                 if link.drain_end == drain_end and has_proof():
@@ -156,6 +160,9 @@ class ArtemisOrder(OrderKeeper):
         """Return whether the consumer's next credit may never come, or it cannot look ahead when that does."""
         if consumer.browsing or consumer.link_replaced or consumer.link is None:
             return False
+        # A backlog may have formed since an idle consumer's drain. Only a returned message is safe to take from that.
+        if self._idle.is_idle(consumer) and consumer.source_key not in self._awaited:
+            return False
         if consumer.closing:  # If its link is about to detach, Artemis requeues the stranded messages in order.
             return bool(consumer.unsettled or consumer.in_transaction) and consumer.source_key is not consumer
         # What is stranded here can be older than what a fetch from a closed predecessor has brought and returned.
@@ -167,7 +174,7 @@ class ArtemisOrder(OrderKeeper):
         return bool(self._idle.watched and self._idle.list_blockers(consumer))
 
     def on_link_ended(self, consumer: ClientConsumer) -> None:
-        self._gave_up_at.pop(consumer, None)
+        self._delay.forget(consumer)
         if self._idle.watched.pop(consumer, None) is not None:
             self._session.connection.needs_credit.update(self._session.consumers_of([consumer.source_key]))
 
@@ -177,9 +184,15 @@ class ArtemisOrder(OrderKeeper):
         self.is_active = bool(self._awaited or self._idle.watched)
         if not self.is_active or consumer.browsing:
             return True
-        buffer, source = consumer.buffer, consumer.source_key
-        if self._list_blockers(consumer):
+        if not self._idle.watched:
+            return self._admit_in_order(consumer)
+        if self._idle.list_unchecked(consumer) or not self._admit_in_order(consumer):
             return False
+        self._idle.on_admitted(consumer)
+        return True
+
+    def _admit_in_order(self, consumer: ClientConsumer) -> bool:
+        buffer, source = consumer.buffer, consumer.source_key
         if (awaited := self._awaited.get(source)) is None:
             return True
         # A shared consumer has no call in which it could look ahead.
@@ -188,20 +201,15 @@ class ArtemisOrder(OrderKeeper):
             return True
         if not _move_next_to_front(consumer, awaited):
             return False
-        if awaited.remove(buffer[0].payload) and self._gave_up_at.get(consumer) != buffer[0].id:
-            self._gave_up_at.pop(consumer, None)
+        if awaited.remove(buffer[0].payload):
+            self._delay.on_redelivered(consumer, buffer[0].id)
         if not awaited:
             del self._awaited[source]
         return True
 
-    def _list_blockers(self, consumer: ClientConsumer) -> list[ClientConsumer]:
-        if not self._idle.watched or consumer.buffer[0].id in self._checked_ids:
-            return []
-        return self._idle.list_blockers(consumer)
-
     def find_next(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
         deadlines = partial(self._session.connection.request_deadline, at_most)
-        if blockers := self._list_blockers(consumer):
+        if blockers := self._idle.list_unchecked(consumer):
             yield from self._check_blockers(consumer, blockers, deadlines)
         elif (awaited := self._awaited.get(consumer.source_key)) is not None:
             yield from self._look_ahead(consumer, awaited, deadlines)
@@ -214,10 +222,13 @@ class ArtemisOrder(OrderKeeper):
         From a backlog, that fetch would take a good message. Artemis would tie its group to the idle consumer, and so
         stop the queue, or apply a redelivery delay at its release.
         """
+        # For the same reason, the reader releases nothing. It reads only what it may keep, unless it can return the
+        # rest by a detach, which no delay follows.
         buffer = reader.buffer
+        limit = _MAX_BACKLOG if _can_detach(reader, blockers) else min(reader.prefetch + 1, _MAX_BACKLOG)
 
         def must_give_up() -> bool:
-            if reader.closing or not reader.prefetch or len(buffer) >= _MAX_BACKLOG:
+            if reader.closing or len(buffer) >= limit:
                 return True
             # A fetch would wait behind an unread body, or could meet the first message of another group.
             return any(each.stream is not None or read_group(reader, each) is not None for each in buffer)
@@ -226,26 +237,17 @@ class ArtemisOrder(OrderKeeper):
         try:
             if reader.drain.future is None:
                 with withhold_credit(reader):
-                    yield from fetch_until(reader, must_give_up, _MAX_BACKLOG, deadlines)
+                    yield from fetch_until(reader, must_give_up, limit, deadlines)
                 is_empty = not must_give_up()
         finally:
             # This includes a timeout, or else a slow broker would stop the reader.
             if not is_empty:
                 self._idle.unblock(blockers)
         if is_empty:
-            checked_ids = {each.id for each in buffer}
             yield from self._fetch_from_idle(reader, blockers, deadlines)
-            self._checked_ids = checked_ids
-        # Competitors must get what exceeds the prefetch.
-        if len(buffer) > reader.prefetch > 0 and buffer[-1].complete and reader.drain.future is None:
-            awaited = self._awaited.get(reader.source_key)
-            if awaited is None or _move_next_to_front(reader, awaited):
-                self._release_all_but_first(reader)
-
-    def _release_all_but_first(self, consumer: ClientConsumer) -> None:
-        first = consumer.buffer.popleft()
-        self._session.deliveries.return_to_broker([consumer])
-        consumer.put_back(first)
+        if len(buffer) > 1 and _can_detach(reader, blockers):
+            self.on_returned([reader], (), list(buffer))
+            yield from reader.attachment.reattach(deadlines())
 
     def _look_ahead(self, consumer: ClientConsumer, awaited: AwaitedMessages, deadlines: Deadlines) -> Procedure[None]:
         """Fetch an awaited message, or drop the record if all have expired, are delayed or have gone elsewhere."""
@@ -254,8 +256,8 @@ class ArtemisOrder(OrderKeeper):
         unanswered, self._unanswered = self._unanswered, None
         # Otherwise, a broker that is slower than every receive's timeout would stop the consumer.
         has_late_answer = unanswered is not None and unanswered[0] is awaited and unanswered[1] != link.drain_end
-        may_be_delayed = consumer in self._gave_up_at and not (consumer.prefetch or awaited.max_stranded)
-        if has_late_answer or may_be_delayed or consumer.drain.future is not None:
+        is_harmful = not (consumer.prefetch or self._delay.allows_look_ahead(consumer, awaited.max_stranded))
+        if has_late_answer or is_harmful or consumer.drain.future is not None:
             del self._awaited[consumer.source_key]
             return
 
@@ -276,9 +278,11 @@ class ArtemisOrder(OrderKeeper):
                 self._awaited.pop(consumer.source_key, None)
             # A consumer without prefetch may keep only what it has asked for.
             if not consumer.prefetch and len(buffer) > requested and buffer[-1].complete:
-                self._release_all_but_first(consumer)
+                first = buffer.popleft()
+                self._session.deliveries.return_to_broker([consumer])
+                consumer.put_back(first)
                 if is_given_up:
-                    self._gave_up_at[consumer] = buffer[0].id
+                    self._delay.on_missed(consumer, first.id)
         if not consumer.prefetch:
             consumer.ask_for(requested)
 
@@ -309,10 +313,20 @@ class ArtemisOrder(OrderKeeper):
         # The failure of an idle consumer is not the reader's.
         with suppress(JMSError):
             for consumer in idle:
-                yield from self._idle.fetch(consumer, deadlines, is_quiet=not reader.buffer)
+                yield from self._idle.fetch(consumer, reader, deadlines)
                 # Only the broker knows whether this message or the reader's is the older, so both go back.
                 if consumer.buffer:
                     yield from self._session.requeue([consumer, reader], deadlines())
+
+
+def _can_detach(reader: ClientConsumer, others: list[ClientConsumer]) -> bool:
+    """Return whether a consumer with prefetch loses nothing by a detach: no group, no message and no subscription."""
+    if reader.delivered_count or not reader.prefetch or reader.drain.future is not None:
+        return False
+    if any(each.is_presettled for each in reader.buffer) or (reader.destination.is_topic and not reader.is_durable):
+        return False
+    # Artemis can be set to purge a queue when its last consumer leaves.
+    return any(each.link is not None and each.link.attached for each in others)
 
 
 def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages) -> int:

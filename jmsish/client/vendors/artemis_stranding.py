@@ -4,7 +4,8 @@ While it gives up the credit of a drain, Artemis can still assign messages to th
 link next gets credit. So a drain can strand as many messages as it leaves credit unused, and another drain can do so
 again. Only an arrival proves that nothing is left.
 
-A new link would free such messages too, but would move message groups and an exclusive queue to another consumer.
+A new link frees such messages too, but moves message groups and an exclusive queue to another consumer. An idle
+consumer gets one only if its selector differs, because a fetch would then take its own backlog and have to release it.
 """
 
 from __future__ import annotations
@@ -75,6 +76,11 @@ def fetch_until(
             limit = min(limit, len(buffer) + _FETCHES_AFTER_EMPTY)
 
 
+def _covers(reader: ClientConsumer, other: ClientConsumer) -> bool:
+    """Return whether a queue that is empty for the reader is empty for the other consumer too."""
+    return reader.selector in (None, other.selector)
+
+
 @dataclass(slots=True)
 class _Watch:
     drain_end: int | None
@@ -82,6 +88,8 @@ class _Watch:
     due: float
     interval: float
     blocks_order: bool
+    checked: int = 0
+    """How many of the queue's next messages are older than any that this drain can have stranded."""
 
 
 class IdleConsumers:
@@ -101,21 +109,33 @@ class IdleConsumers:
             interval = max(delay, _FIRST_INTERVAL_SECONDS)
             self.watched[consumer] = _Watch(consumer.link.drain_end, due, interval, blocks_order)
 
+    def is_idle(self, consumer: ClientConsumer) -> bool:
+        """Return whether a consumer is watched, and has not been drained again since."""
+        watch, link = self.watched.get(consumer), consumer.link
+        return watch is not None and link is not None and link.drain_end == watch.drain_end
+
     def list_blockers(self, reader: ClientConsumer) -> list[ClientConsumer]:
         """Return the consumers that may hold a message that the reader should deliver before its next one."""
         idle = self._list_idle(reader)
         return [each for each in idle if self.watched[each].blocks_order and each.selector == reader.selector]
 
+    def list_unchecked(self, reader: ClientConsumer) -> list[ClientConsumer]:
+        """Return the blockers to fetch from before the reader delivers its next message."""
+        return [each for each in self.list_blockers(reader) if not self.watched[each].checked]
+
+    def on_admitted(self, reader: ClientConsumer) -> None:
+        for each in self.list_blockers(reader):
+            self.watched[each].checked -= 1
+
     def list_due(self, reader: ClientConsumer) -> list[ClientConsumer]:
         """Return the consumers to fetch from now, if the reader finds the queue empty."""
         for sibling in self._session.siblings(reader):
-            # With another selector, a fetch would take the sibling's own backlog.
-            if sibling not in self.watched and reader.selector in (None, sibling.selector):
+            if sibling not in self.watched:
                 self.watch(sibling, _POLL_IDLE_SECONDS)
         now = self._session.connection.now
         due = [each for each in self._list_idle(reader) if self.watched[each].due <= now]
-        # Two different selectors usually divide the queue, so that neither consumer can hold the other's message.
-        return [each for each in due if each.selector is None or reader.selector in (None, each.selector)]
+        # A new link would move its groups, and a release from its backlog could reorder one.
+        return [each for each in due if _covers(reader, each) or not each.redelivery.has_groups]
 
     def _list_idle(self, reader: ClientConsumer) -> list[ClientConsumer]:
         idle = []
@@ -133,12 +153,17 @@ class IdleConsumers:
         for consumer in self.watched.keys() & consumers:
             self.watched[consumer].blocks_order = False
 
-    def fetch(self, consumer: ClientConsumer, deadlines: Deadlines, is_quiet: bool) -> Procedure[None]:
-        """Fetch one message from a watched consumer, and schedule the next fetch."""
+    def fetch(self, consumer: ClientConsumer, reader: ClientConsumer, deadlines: Deadlines) -> Procedure[None]:
+        """Fetch one message from a watched consumer and schedule the next fetch, or else replace its link."""
         link, watch = consumer.link, self.watched.get(consumer)
         if link is None or watch is None or consumer.drain.future is not None:
             return
-        if not is_quiet:
+        if not (_covers(reader, consumer) or consumer.unsettled or consumer.in_transaction or consumer.buffer):
+            del self.watched[consumer]
+            yield from consumer.attachment.reattach(deadlines())
+            return
+        watch.checked = len(reader.buffer)
+        if reader.buffer:
             watch.interval = _FIRST_INTERVAL_SECONDS
         with withhold_credit(consumer):
             consumer.drain.precedes_requeue = True

@@ -3,6 +3,7 @@
 import os
 import random
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 
@@ -11,6 +12,10 @@ from tests.support.protocol.racing_peer import RacingPeer
 
 SEEDS = int(os.environ.get("JMSISH_ORDER_SEEDS", "150"))
 STEPS = {"receive": 10, "send": 1, "commit": 3, "fail": 4, "reopen": 1, "switch": 1}
+
+
+class GuaranteeEnds(Exception):
+    """The program has met a case in which the guarantees promise every message, but not their order."""
 
 
 class Program:
@@ -44,13 +49,30 @@ class Program:
         if self.peer.sent < expected:
             self.peer.send()
         self.peer.core.now += 3600  # Every fetch from an idle consumer is due.
+        has_delivered = self.consumers[-1].delivered_count > 0
         delivery = self.peer.run(self.consumers[-1].receive(None, wait=self.random.random() < 0.7))
         assert delivery is not None
+        if has_delivered and self.is_stranded_behind_a_backlog(expected):
+            self.receive_rest(delivery)
+            raise GuaranteeEnds
         assert int(delivery.context.body) == expected
         assert delivery.context.delivery_count == 1 + self.failures[expected]
         self.held += 1
         if self.peer.sent == expected:
             self.direct = 0
+
+    def is_stranded_behind_a_backlog(self, number):
+        """Return whether an idle consumer has the message, and the reader has more others than its prefetch allows."""
+        stranded = [entry.number for entries in self.peer.stranded.values() for entry in entries]
+        return number in stranded and len(self.consumers[-1].buffer) >= self.prefetch > 0
+
+    def receive_rest(self, delivery):
+        self.peer.race, numbers = lambda moment: 0, []
+        while delivery is not None:
+            numbers.append(int(delivery.context.body))
+            self.peer.core.now += 3600
+            delivery = self.peer.run(self.consumers[-1].receive(None, wait=False))
+        assert sorted(numbers) == list(range(self.done + self.held + 1, self.peer.sent + 1))
 
     def commit(self):
         if self.session.controller is None:
@@ -78,9 +100,10 @@ class Program:
             self.consumers.append(self.peer.consumer(self.session, self.prefetch))
 
     def run(self):
-        for step in self.random.choices(list(STEPS), list(STEPS.values()), k=40):
-            self.peer.log.append(step.upper())
-            getattr(self, step)()
+        with suppress(GuaranteeEnds):
+            for step in self.random.choices(list(STEPS), list(STEPS.values()), k=40):
+                self.peer.log.append(step.upper())
+                getattr(self, step)()
 
 
 @pytest.mark.slow

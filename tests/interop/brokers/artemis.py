@@ -27,6 +27,12 @@ _ADDRESS_SETTINGS = f"""<address-settings>
 <address-setting match="delayed.#">
   <redelivery-delay>500</redelivery-delay>
 </address-setting>
+<address-setting match="postponed.#">
+  <redelivery-delay>3600000</redelivery-delay>
+</address-setting>
+<address-setting match="latest.#">
+  <default-last-value-key>key</default-last-value-key>
+</address-setting>
 <address-setting match="missing.#">
   <auto-create-queues>false</auto-create-queues>
   <auto-create-addresses>false</auto-create-addresses>

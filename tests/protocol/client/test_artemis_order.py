@@ -45,13 +45,55 @@ def test_commit_writes_only_its_discharge():
     assert peer.take_log() == ["commit", "declare"]
 
 
+def list_releases(peer):
+    return [line for line in peer.take_log() if line.startswith("released")]
+
+
 def test_direct_delivery_is_released_by_a_consumer_without_prefetch():
     peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
     peer.run(session.recover())
+    peer.take_log()
     peer.script(credit=[1])
     assert receive(peer, consumer, 1) == "1*"
-    assert peer.take_log() == ["failed 0", "credit 1", "drain", "released 1"]
+    assert peer.take_log() == ["credit 1", "drain", "released 2"]
     assert receive(peer, consumer, 2) == "2 none"
+
+
+def test_consumer_without_prefetch_tests_for_a_redelivery_delay_once():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.run(session.recover())
+    assert peer.take_log() == ["failed 0", "drain", "released 1"]
+    assert receive(peer, consumer, 1) == "1*"
+    peer.take_log()
+    peer.run(session.recover())
+    assert "drain" not in peer.take_log()
+
+
+def test_direct_delivery_during_the_test_for_a_delay_follows_the_failed_message():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.script(credit=[1])
+    peer.run(session.recover())
+    assert receive(peer, consumer, 2) == "1* 2"
+
+
+@pytest.mark.parametrize("polls_first", [False, True])
+def test_redelivery_delay_delays_no_message_that_follows_the_recover(polls_first):
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.requeues = lambda entry: False
+    for first in (2, 5):
+        if polls_first:
+            assert receive(peer, consumer, 1) == "none"
+        peer.run(session.recover())
+        peer.send(3)
+        assert receive(peer, consumer, 3).split() == [str(first + each) for each in range(3)]
+    assert list_releases(peer) == []
+
+
+def test_redelivery_delay_delays_only_one_message_of_a_backlog():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=5)
+    peer.requeues = lambda entry: False
+    peer.run(session.recover())
+    assert receive(peer, consumer, 3) == "3 4 5"
 
 
 def test_direct_delivery_among_the_returned_messages_follows_them():
@@ -100,7 +142,7 @@ def test_redelivery_delay_does_not_delay_good_messages_at_every_recover():
     for _ in range(3):
         peer.run(session.recover())
         receive(peer, consumer, 2)
-    assert [line for line in peer.take_log() if line.startswith("released")] == []
+    assert list_releases(peer) == []
 
 
 def hold_an_arrival_while_the_broker_is_silent():
@@ -216,39 +258,109 @@ def test_idle_consumer_is_offered_no_message_group():
     second = peer.consumer(session)
     peer.send(3, group="a")
     assert receive(peer, second, 3) == "2 3 4"
-    assert [line for line in peer.take_log() if line.startswith("released")] == []
+    assert list_releases(peer) == []
 
 
+@pytest.mark.parametrize("prefetch", [0, 1, 100])
 @pytest.mark.parametrize(("backlog", "group"), [(2, None), (30, None), (2, "a")])
-def test_idle_consumer_takes_nothing_from_a_backlog(backlog, group):
+def test_second_consumer_releases_nothing_from_a_backlog(backlog, group, prefetch):
     peer, session, _ = start(sent=1)
-    second = peer.consumer(session, 100)
+    second = peer.consumer(session, prefetch)
     peer.send()
     peer.send(backlog, group=group)
     assert receive(peer, second, 3) == "2 3 4"
-    assert [line for line in peer.take_log() if line.startswith("released")] == []
+    assert list_releases(peer) == []
 
 
-def test_second_consumer_keeps_no_more_than_its_prefetch():
-    peer, session, _ = start(prefetch=1, sent=1)
-    second = peer.consumer(session, 1)
+@pytest.mark.parametrize("prefetch", [1, 100])
+def test_second_consumer_keeps_nothing_of_its_first_read_ahead(prefetch):
+    peer, session, _ = start(sent=1)
+    second = peer.consumer(session, prefetch)
     peer.send(4)
     assert receive(peer, second, 1) == "2"
-    assert [entry.number for entry in peer.queue] == [3, 4, 5]
+    assert [(entry.number, entry.failures) for entry in peer.queue] == [(3, 0), (4, 0), (5, 0)]
     peer.is_direct = True
     peer.script(credit=[1])
     assert receive(peer, second, 4) == "3 4 5 6"
 
 
-def test_consumer_with_another_selector_is_left_alone():
+def test_second_consumer_that_has_delivered_keeps_its_link_and_no_more_than_its_prefetch():
+    peer, session, _ = start(sent=1)
+    second = peer.consumer(session, 1)
+    peer.send()
+    assert receive(peer, second, 1) == "2"
+    link = second.link
+    peer.send(4)
+    assert receive(peer, second, 1) == "3"
+    assert [entry.number for entry in peer.queue] == [5, 6]
+    assert second.link is link
+    assert list_releases(peer) == []
+
+
+def test_first_consumer_goes_on_with_what_the_second_has_returned_by_a_detach():
+    peer, session, first = start(sent=1)
+    peer.run(session.commit())
+    second = peer.consumer(session)
+    peer.send(3)
+    peer.race = lambda moment: int(moment == "drain" and peer.links[0].credit > 0 and peer.sent == 4)
+    assert receive(peer, second, 1) == "2"
+    assert [entry.number for entry in peer.stranded[peer.links[0]]] == [5]
+    peer.run(second.close())
+    assert receive(peer, first, 3) == "3 4 5"
+
+
+def test_successor_keeps_its_link_when_it_is_the_last_one():
+    peer, session, first = start(sent=1)
+    peer.run(first.close())
+    second = peer.consumer(session)
+    peer.send(3)
+    link = second.link
+    peer.run(session.commit())
+    assert receive(peer, second, 3) == "2 3 4"
+    assert second.link is link
+
+
+def start_with_selectors(mode, selector, group=None):
+    """Return two consumers with different selectors. The first has received message 1, and then polled in vain."""
     peer = RacingPeer()
-    session = peer.session(AUTO)
-    first, second = (ClientConsumer(session, Queue("q"), prefetch=10, selector=f"size = {size}") for size in (1, 2))
+    session = peer.session(mode)
+    first, second = (ClientConsumer(session, Queue("q"), prefetch=0, selector=each) for each in (selector, "size > 2"))
     peer.run(session.add_consumer(first))
     peer.run(session.add_consumer(second))
-    used_credit = first.link.delivery_count
+    peer.send(group=group)
+    assert receive(peer, first, 1) == "1"
+    peer.script(drain=[1])
+    assert receive(peer, first, 1) == "none"
+    assert len(peer.stranded[peer.links[0]]) == 1
     assert receive(peer, second, 1) == "none"
-    assert first.link.delivery_count == used_credit
+    peer.core.now += 1
+    peer.take_log()
+    return peer, first, second
+
+
+@pytest.mark.parametrize("selector", [None, "size > 1"])
+def test_consumer_with_another_selector_frees_a_stranded_message_without_a_release(selector):
+    peer, first, second = start_with_selectors(AUTO, selector)
+    assert receive(peer, second, 1) == "2"
+    assert list_releases(peer) == []
+    peer.send()
+    assert receive(peer, first, 1) == "3"
+
+
+@pytest.mark.parametrize("mode", [CLIENT, AcknowledgeMode.TRANSACTED])
+def test_consumer_with_another_selector_keeps_the_link_of_its_unacknowledged_message(mode):
+    peer, first, second = start_with_selectors(mode, "size > 1")
+    link = first.link
+    assert receive(peer, second, 1) == "2"
+    assert first.link is link
+
+
+@pytest.mark.parametrize("selector", [None, "size > 1"])
+def test_consumer_with_another_selector_and_a_group_is_left_alone(selector):
+    peer, first, second = start_with_selectors(AUTO, selector, group="a")
+    link, used_credit = first.link, first.link.delivery_count
+    assert receive(peer, second, 1) == "none"
+    assert (first.link, link.delivery_count) == (link, used_credit)
 
 
 def test_message_stranded_at_the_successor_precedes_one_that_the_closed_consumer_fetches():
