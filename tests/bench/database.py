@@ -81,7 +81,7 @@ class Bench:
         self._execute("TRUNCATE readings")
         if not self.keeps_inbox:
             self._execute("TRUNCATE jmsish_inbox")
-        total, queue = max(int(contender.total * self._scale), 8 * contender.size, 16), f"in{uuid.uuid4().hex[:8]}"
+        total, queue = max(int(contender.total * self._scale), 8 * contender.size, 16), f"plain.{uuid.uuid4().hex[:8]}"
         marks = [total // 4, total - total // 8]
         arguments = self.server.url, queue, self.database_url, total, marks, contender.bad_every, contender.retry
         job = self._storers.Job(contender.kind, contender.size, *arguments)
