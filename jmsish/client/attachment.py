@@ -49,6 +49,12 @@ class LinkAttachment:
         self._is_replacing_link = False
         """The consumer has detached its link in order to attach another, and awaits the peer's response."""
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether the consumer is waiting for the broker to attach a link, or to end the one that it replaces."""
+        consumer = self._consumer
+        return (consumer.link is not None or self._is_replacing_link) and not consumer.attached.done()
+
     def attach(self) -> None:
         """Write the attach frame. Raise `IllegalStateError` if the subscription conflicts with an open one."""
         consumer = self._consumer
@@ -238,6 +244,8 @@ class LinkAttachment:
     def _attach_replacement(self) -> None:
         consumer = self._consumer
         if consumer.closing or consumer.failure is not None or consumer.session.engine_session.output_closed:
+            if consumer.closing and consumer.failure is None:
+                complete(consumer.attached)  # The close waits for a receive, which may be waiting for the new link.
             return
         try:
             if self.is_suspended:

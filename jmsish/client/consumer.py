@@ -670,7 +670,7 @@ class ClientConsumer(LinkOwner):
             link = self.link
             if connection.offline:
                 yield from connection.wait_online(deadline, self.reconnect_waiter)
-            elif link is not None and not self.attached.done():  # Its drain would end at once, and prove nothing.
+            elif self.attachment.is_pending:  # Its drain would end at once, and prove nothing.
                 yield self.attached, deadline or connection.request_deadline()
             elif not (yield from self.drain.fetch(drain, catch_up)):
                 return False

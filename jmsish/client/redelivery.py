@@ -48,9 +48,6 @@ class Requeue:
     reads_stream = False
     """Whether the queue is known to be a stream, where every consumer gets every message, and none is returned."""
 
-    has_groups = False
-    """Whether the broker is known to have tied a message group to the consumer, which a new link would lose."""
-
     # These enable the hooks that would otherwise cost a call for every message.
     inspects_arrivals = False
     inspects_messages = False

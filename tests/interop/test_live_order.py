@@ -218,14 +218,14 @@ def test_wait_of_a_consumer_delays_nothing_for_one_with_another_selector(server,
     assert receive_bodies(red, 1) == ["red"]
 
 
-def test_no_message_stays_with_an_idle_consumer_whose_selector_overlaps(server, connection):
+def test_no_message_stays_with_an_idle_consumer_that_has_a_selector(server, connection):
     queue = server.create_queue()
     session = connection.create_session()
     first, messages = session.create_consumer(queue, selector="JMSPriority > 1"), []
     with LiveSender(server.url, queue) as sender:
         for number in range(ROUNDS):
             sender.start([str(number)])
-            with session.create_consumer(queue, selector="JMSPriority > 2") as second:
+            with session.create_consumer(queue) as second:
                 messages.append(second.receive(STUCK_SECONDS))
     first.close()
     assert [(each.body, each.delivery_count) for each in messages] == [(str(each), 1) for each in range(ROUNDS)]
@@ -245,3 +245,17 @@ def test_commit_takes_nothing_from_a_backlog_for_an_idle_consumer(server, connec
     for body in "abcd":
         assert receive_bodies(second, 1) == [body]
         session.commit()
+
+
+def test_second_consumer_releases_nothing_from_a_long_backlog(server, connection):
+    """Artemis often responds early to one of the drains with which the consumer reads ahead."""
+    for _ in range(10):
+        queue = server.create_queue("postponed")
+        with connection.create_session() as session:
+            producer = session.create_producer(queue)
+            producer.send("first")
+            assert receive_bodies(session.create_consumer(queue), 1) == ["first"]
+            second, bodies = session.create_consumer(queue), [str(each) for each in range(20)]
+            for body in bodies:
+                producer.send(body)
+            assert receive_bodies(second, 20) == bodies

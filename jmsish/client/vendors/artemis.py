@@ -7,9 +7,6 @@ from jmsish.client.redelivery import Requeue
 from jmsish.client.vendor import Vendor
 from jmsish.client.vendors.artemis_admin import ArtemisAdmin
 from jmsish.client.vendors.artemis_order import ArtemisOrder
-from jmsish.codec.message import GROUP_ID, ReceivedMessage
-from jmsish.engine.delivery import Delivery
-from jmsish.engine.link import Link
 
 
 class ConfirmDrains(Requeue):
@@ -22,17 +19,6 @@ class ConfirmDrains(Requeue):
         # Artemis applies all frames of one read before it acts on the first. A drain that shares a read with the
         # outcomes and the new credit would use that credit to send a later message ahead of the returned ones.
         return self.consumer.drain.may_be_unread and not self.consumer.closing
-
-    def on_attached(self, link: Link) -> None:
-        # Only a consumer beside another selector is ever reattached, so the others are spared the look for groups.
-        consumers = [self.consumer, *self.consumer.session.siblings(self.consumer)]
-        if any(each.selector is not None for each in consumers):
-            for each in consumers:
-                each.redelivery.inspects_messages = not each.redelivery.has_groups
-
-    def on_message(self, delivery: Delivery, message: ReceivedMessage) -> None:
-        if message.property(GROUP_ID) is not None:
-            self.has_groups, self.inspects_messages = True, False
 
     def limit_prefetch(self, prefetch: int, has_sibling: bool) -> int:
         order = self.consumer.session.deliveries.order

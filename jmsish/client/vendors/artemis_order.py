@@ -237,7 +237,7 @@ class ArtemisOrder(OrderKeeper):
         try:
             if reader.drain.future is None:
                 with withhold_credit(reader):
-                    yield from fetch_until(reader, must_give_up, limit, deadlines)
+                    yield from fetch_until(reader, must_give_up, limit, deadlines, must_empty=True)
                 is_empty = not must_give_up()
         finally:
             # This includes a timeout, or else a slow broker would stop the reader.
@@ -322,6 +322,8 @@ class ArtemisOrder(OrderKeeper):
 def _can_detach(reader: ClientConsumer, others: list[ClientConsumer]) -> bool:
     """Return whether a consumer with prefetch loses nothing by a detach: no group, no message and no subscription."""
     if reader.delivered_count or not reader.prefetch or reader.drain.future is not None:
+        return False
+    if reader.link is None or reader.link.stream_threshold:  # A streamed body could hold up the detach.
         return False
     if any(each.is_presettled for each in reader.buffer) or (reader.destination.is_topic and not reader.is_durable):
         return False

@@ -4,8 +4,7 @@ While it gives up the credit of a drain, Artemis can still assign messages to th
 link next gets credit. So a drain can strand as many messages as it leaves credit unused, and another drain can do so
 again. Only an arrival proves that nothing is left.
 
-A new link frees such messages too, but moves message groups and an exclusive queue to another consumer. An idle
-consumer gets one only if its selector differs, because a fetch would then take its own backlog and have to release it.
+A new link would free such messages too, but would move message groups and an exclusive queue to another consumer.
 """
 
 from __future__ import annotations
@@ -47,9 +46,12 @@ def withhold_credit(consumer: ClientConsumer) -> Iterator[None]:
 
 
 def fetch_until(
-    consumer: ClientConsumer, is_found: Callable[[], bool], limit: int, deadlines: Deadlines
+    consumer: ClientConsumer, is_found: Callable[[], bool], limit: int, deadlines: Deadlines, must_empty: bool = False
 ) -> Procedure[None]:
-    """Fetch until `is_found`, or the buffer has `limit` messages, or the queue is empty. Credit must be withheld."""
+    """Fetch until `is_found`, or the buffer has `limit` messages, or the queue is empty. Credit must be withheld.
+
+    Unless `must_empty` is set, this also ends soon after a drain has left credit unused, so as not to follow a sender.
+    """
     link, buffer, drain = consumer.link, consumer.buffer, consumer.drain
     if link is None:
         return
@@ -72,7 +74,7 @@ def fetch_until(
         count, drain_end = len(buffer), link.drain_end
         if not (yield from drain.fetch(drain_link, catch_up)):
             return
-        if link.drain_end != drain_end:
+        if link.drain_end != drain_end and not must_empty:
             limit = min(limit, len(buffer) + _FETCHES_AFTER_EMPTY)
 
 
@@ -130,12 +132,12 @@ class IdleConsumers:
     def list_due(self, reader: ClientConsumer) -> list[ClientConsumer]:
         """Return the consumers to fetch from now, if the reader finds the queue empty."""
         for sibling in self._session.siblings(reader):
-            if sibling not in self.watched:
+            if sibling not in self.watched and _covers(reader, sibling):
                 self.watch(sibling, _POLL_IDLE_SECONDS)
         now = self._session.connection.now
         due = [each for each in self._list_idle(reader) if self.watched[each].due <= now]
-        # A new link would move its groups, and a release from its backlog could reorder one.
-        return [each for each in due if _covers(reader, each) or not each.redelivery.has_groups]
+        # From any other, a fetch would take its own backlog, which a redelivery delay would then hold up.
+        return [each for each in due if _covers(reader, each)]
 
     def _list_idle(self, reader: ClientConsumer) -> list[ClientConsumer]:
         idle = []
@@ -154,13 +156,9 @@ class IdleConsumers:
             self.watched[consumer].blocks_order = False
 
     def fetch(self, consumer: ClientConsumer, reader: ClientConsumer, deadlines: Deadlines) -> Procedure[None]:
-        """Fetch one message from a watched consumer and schedule the next fetch, or else replace its link."""
+        """Fetch one message from a watched consumer, and schedule the next fetch."""
         link, watch = consumer.link, self.watched.get(consumer)
         if link is None or watch is None or consumer.drain.future is not None:
-            return
-        if not (_covers(reader, consumer) or consumer.unsettled or consumer.in_transaction or consumer.buffer):
-            del self.watched[consumer]
-            yield from consumer.attachment.reattach(deadlines())
             return
         watch.checked = len(reader.buffer)
         if reader.buffer:

@@ -320,47 +320,55 @@ def test_successor_keeps_its_link_when_it_is_the_last_one():
     assert second.link is link
 
 
-def start_with_selectors(mode, selector, group=None):
-    """Return two consumers with different selectors. The first has received message 1, and then polled in vain."""
+@pytest.mark.parametrize("selector", [None, "size = 1"])
+def test_consumer_with_another_selector_is_left_alone(selector):
     peer = RacingPeer()
-    session = peer.session(mode)
-    first, second = (ClientConsumer(session, Queue("q"), prefetch=0, selector=each) for each in (selector, "size > 2"))
+    session = peer.session(AUTO)
+    first, second = (ClientConsumer(session, Queue("q"), prefetch=10, selector=each) for each in (selector, "size = 2"))
     peer.run(session.add_consumer(first))
     peer.run(session.add_consumer(second))
-    peer.send(group=group)
-    assert receive(peer, first, 1) == "1"
-    peer.script(drain=[1])
-    assert receive(peer, first, 1) == "none"
-    assert len(peer.stranded[peer.links[0]]) == 1
-    assert receive(peer, second, 1) == "none"
-    peer.core.now += 1
-    peer.take_log()
-    return peer, first, second
-
-
-@pytest.mark.parametrize("selector", [None, "size > 1"])
-def test_consumer_with_another_selector_frees_a_stranded_message_without_a_release(selector):
-    peer, first, second = start_with_selectors(AUTO, selector)
-    assert receive(peer, second, 1) == "2"
-    assert list_releases(peer) == []
-    peer.send()
-    assert receive(peer, first, 1) == "3"
-
-
-@pytest.mark.parametrize("mode", [CLIENT, AcknowledgeMode.TRANSACTED])
-def test_consumer_with_another_selector_keeps_the_link_of_its_unacknowledged_message(mode):
-    peer, first, second = start_with_selectors(mode, "size > 1")
-    link = first.link
-    assert receive(peer, second, 1) == "2"
-    assert first.link is link
-
-
-@pytest.mark.parametrize("selector", [None, "size > 1"])
-def test_consumer_with_another_selector_and_a_group_is_left_alone(selector):
-    peer, first, second = start_with_selectors(AUTO, selector, group="a")
     link, used_credit = first.link, first.link.delivery_count
     assert receive(peer, second, 1) == "none"
     assert (first.link, link.delivery_count) == (link, used_credit)
+
+
+def test_early_response_to_a_drain_is_not_taken_for_an_empty_queue():
+    peer, session, _ = start(sent=1)
+    second = peer.consumer(session, 100)
+    peer.send(20)
+    peer.script(early=[1])
+    assert receive(peer, second, 20).split() == [str(2 + each) for each in range(20)]
+    assert list_releases(peer) == []
+
+
+def begin_detach_of_a_second_consumer():
+    """Return a second consumer, and its receive, which waits for the broker's response to that consumer's detach."""
+    peer, session, _ = start(sent=1)
+    second = peer.consumer(session)
+    peer.send(3)
+    receiving = second.receive(None)
+    future, _ = next(receiving)
+    while second.link is not None:
+        peer.pump()
+        future, _ = receiving.send(future.result())
+    return peer, second, receiving, future
+
+
+def test_close_during_the_detach_ends_the_receive():
+    peer, second, receiving, future = begin_detach_of_a_second_consumer()
+    second.begin_close()
+    peer.pump()
+    assert future.done()
+    assert peer.run(receiving) is None
+    peer.run(second.close())
+    (first,) = second.session.consumers
+    assert receive(peer, first, 3) == "2 3 4"
+
+
+def test_poll_after_a_receive_was_cancelled_during_the_detach_waits_for_the_new_link():
+    peer, second, receiving, _ = begin_detach_of_a_second_consumer()
+    receiving.close()
+    assert describe(peer.run(second.receive(None, wait=False))) == "2"
 
 
 def test_message_stranded_at_the_successor_precedes_one_that_the_closed_consumer_fetches():
