@@ -68,14 +68,15 @@ class MessageConsumer(BaseConsumer, Closeable):
             if delivery is None:
                 async with self._receiving:  # taken before yielding, so a concurrent close makes this return None
                     delivery = await self._receive_waiting(seconds)
-        return None if delivery is None else self._to_message(delivery)
+        return None if delivery is None else session._to_message(delivery)
 
     def _receive_now(self) -> Delivery | None:
-        driver = self._session._driver
+        session = self._session
+        driver = session._driver
         driver.core.now = driver.time()
         delivery = self._core.receive_now()
         if delivery is not None:
-            self._session._schedule_flush()
+            session._schedule_flush()
         return delivery
 
     async def _receive_waiting(self, seconds: float | None) -> Delivery | None:

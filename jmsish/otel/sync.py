@@ -48,7 +48,9 @@ class TracedConsumer(BaseTracedConsumer, MessageConsumer):
         if timeout == 0:
             return self.receive_no_wait()
         with self._receive_span():
-            return super().receive(timeout)
+            # For speed, this one call does not pass its message through `_to_message`.
+            self._received = super().receive(timeout)
+            return self._received
 
     def receive_no_wait(self) -> Message | None:
         with self._receive_span():

@@ -73,7 +73,7 @@ class MessageConsumer(BaseConsumer, Closeable):
                     self._check_no_listener()
                     deadline = None if seconds is None else driver.time() + seconds
                     delivery = driver.run(self._core.receive(deadline))
-        return None if delivery is None else self._to_message(delivery)
+        return None if delivery is None else session._to_message(delivery)
 
     def receive_no_wait(self) -> Message | None:
         """Return the next message, or None if the broker has none available.
