@@ -31,6 +31,8 @@ class LinkDrain:
         """Completes when the link is drained. None unless a drain has started and not yet ended."""
         self.precedes_requeue = False
         """The consumer's unread messages will be released when the drain completes."""
+        self.is_requested = False
+        """Whether the current drain has needed a request. Without one, it says nothing about the queue."""
         # A streamed delivery that is being discarded, and that got extra credit so that the broker would finish it. The
         # drain is requested again once it is complete.
         self._stalled: Delivery | None = None
@@ -82,7 +84,7 @@ class LinkDrain:
         The request itself raises the link's credit to at least `credit`.
         """
         future: Future[None] = StepFuture()
-        self.link, self.future = link, future
+        self.link, self.future, self.is_requested = link, future, False
         if link is None or not link.remote_attached:
             complete(future)
         elif credit or link.credit or _has_partial_delivery(link):
@@ -93,7 +95,7 @@ class LinkDrain:
 
     def request(self, link: Link, credit: int = 1) -> None:
         """Write the request. Called on its own, this withdraws the link's credit without waiting."""
-        link.remote_credit, self._last_requested = None, link
+        link.remote_credit, self._last_requested, self.is_requested = None, link, True
         if self._connection.profile.has(DRAIN):
             link.flow(max(link.credit, credit, 1), drain=True)
         else:  # A drain would end the session on RabbitMQ 3, so withdraw the credit and request confirmation.

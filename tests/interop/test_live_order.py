@@ -3,6 +3,7 @@
 import os
 import uuid
 from collections import Counter
+from queue import SimpleQueue
 
 import pytest
 
@@ -218,14 +219,15 @@ def test_wait_of_a_consumer_delays_nothing_for_one_with_another_selector(server,
     assert receive_bodies(red, 1) == ["red"]
 
 
-def test_no_message_stays_with_an_idle_consumer_that_has_a_selector(server, connection):
+@pytest.mark.parametrize("selector", [None, "JMSPriority > 2"])
+def test_no_message_stays_with_an_idle_consumer_that_has_a_selector(server, connection, selector):
     queue = server.create_queue()
     session = connection.create_session()
     first, messages = session.create_consumer(queue, selector="JMSPriority > 1"), []
     with LiveSender(server.url, queue) as sender:
         for number in range(ROUNDS):
             sender.start([str(number)])
-            with session.create_consumer(queue) as second:
+            with session.create_consumer(queue, selector=selector) as second:
                 messages.append(second.receive(STUCK_SECONDS))
     first.close()
     assert [(each.body, each.delivery_count) for each in messages] == [(str(each), 1) for each in range(ROUNDS)]
@@ -259,3 +261,71 @@ def test_second_consumer_releases_nothing_from_a_long_backlog(server, connection
             for body in bodies:
                 producer.send(body)
             assert receive_bodies(second, 20) == bodies
+
+
+def receive_all(consumer, count):
+    """Wait for `count` messages, and add any others that the broker has."""
+    return receive_bodies(consumer, count) + [message.body for message in iter(consumer.receive_no_wait, None)]
+
+
+def send_values(session, queue, bodies):
+    with session.create_producer(queue) as producer:
+        for body in bodies:
+            producer.send(body, properties={"key": body[0]})
+
+
+@pytest.mark.parametrize("prefetch", [0, 1, 1000])
+@pytest.mark.parametrize("behaviour", ["retained", "retained-latest"])
+def test_each_consumer_of_a_non_destructive_queue_gets_each_message_once(server, connection, behaviour, prefetch):
+    queue, session = server.create_queue(behaviour), connection.create_session()
+    send_values(session, queue, "a")
+    first = session.create_consumer(queue, prefetch=prefetch)
+    assert receive_all(first, 1) == ["a"]
+    second = session.create_consumer(queue, prefetch=prefetch)
+    send_values(session, queue, "bc")
+    assert receive_all(second, 3) == list("abc")
+    assert receive_all(first, 2) == list("bc")
+    send_values(session, queue, "de")
+    assert receive_all(first, 2) == receive_all(second, 2) == list("de")
+    with session.create_consumer(queue, prefetch=prefetch) as third:
+        assert receive_bodies(third, 1) == ["a"]
+    session.close()
+    assert receive_all(connection.create_session().create_consumer(queue), 5) == list("abcde")
+
+
+def test_idle_consumer_of_a_non_destructive_queue_gets_only_the_latest_value(server, connection):
+    queue, session = server.create_queue("retained-latest"), connection.create_session()
+    first, second = session.create_consumer(queue), session.create_consumer(queue)
+    for body in ("a1", "a2", "a3"):
+        send_values(session, queue, [body])
+        assert receive_all(second, 1) == [body]
+    assert receive_bodies(first, 1) == ["a3"]
+
+
+def test_second_consumer_of_a_non_destructive_queue_keeps_a_direct_delivery(server, connection):
+    """Artemis never stores a message that it hands straight to a waiting consumer of such a queue."""
+    queue, session = server.create_queue("retained"), connection.create_session()
+    sender = connection.create_session()
+    first = session.create_consumer(queue)
+    assert first.receive_no_wait() is None
+    send_values(sender, queue, ["first"])
+    assert receive_all(first, 1) == ["first"]
+    second, received = session.create_consumer(queue), SimpleQueue()
+    second.listener = lambda message: message.body == "first" or received.put(message.body)
+    producer, bodies = sender.create_producer(queue), [str(each) for each in range(40)]
+    for body in bodies:
+        producer.send(body, delivery_mode=jmsish.DeliveryMode.NON_PERSISTENT)
+    assert [received.get(timeout=STUCK_SECONDS) for _ in bodies] == bodies
+
+
+def test_second_consumer_works_without_the_permission_to_browse(server, connection, caplog):
+    queue, session, errors = server.create_queue("unbrowsable"), connection.create_session(), []
+    connection.exception_listener = errors.append
+    send_values(session, queue, "a")
+    assert receive_bodies(session.create_consumer(queue), 1) == ["a"]
+    second = session.create_consumer(queue)
+    send_values(session, queue, "bcd")
+    assert receive_all(second, 3) == list("bcd")
+    connection.close()
+    assert errors == []
+    assert caplog.text.count("grant the permission 'browse'") == 1

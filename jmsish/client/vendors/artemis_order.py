@@ -10,10 +10,13 @@ modified outcome does not, so a new message can land among the returned ones.
     a consumer without prefetch first recovers          fetches and releases one message; see `artemis_delay`
     no message came as proof, and a sibling gets one    first empties the queue, and fetches from the idle consumer
     the same, and a sibling finds the queue empty       fetches from the idle consumer, at growing intervals
+
+The last two fetches need proof that the queue has nothing for the idle consumer; see `artemis_peek`.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -21,12 +24,18 @@ from itertools import islice
 
 from jmsish.client.awaited import EXCERPT_BYTES, AwaitedMessages, excerpt
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import OrderKeeper
 from jmsish.client.session import ClientSession
 from jmsish.client.vendors.artemis_delay import DelayEvidence
-from jmsish.client.vendors.artemis_stranding import Deadlines, IdleConsumers, fetch_until, max_stranded, withhold_credit
+from jmsish.client.vendors.artemis_peek import Deadlines, Head, can_peek, peek
+from jmsish.client.vendors.artemis_stranding import (
+    IdleConsumers,
+    empty_queue,
+    fetch_until,
+    max_stranded,
+    withhold_credit,
+)
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, OperationTimeoutError
 
@@ -60,6 +69,8 @@ class ArtemisOrder(OrderKeeper):
         self._unanswered: tuple[AwaitedMessages, int | None] | None = None
         """What the latest look ahead was for, and its link's `drain_end`, if it has timed out."""
         self._delay = DelayEvidence()
+        self._non_destructive: deque[Hashable] = deque(maxlen=_MAX_SOURCES)
+        """Queues on which each consumer has an order of its own, so that a reader need not read ahead."""
         self._has_recovered = False
         """Whether the latest return included a failed message."""
 
@@ -161,7 +172,8 @@ class ArtemisOrder(OrderKeeper):
         if consumer.browsing or consumer.link_replaced or consumer.link is None:
             return False
         # A backlog may have formed since an idle consumer's drain. Only a returned message is safe to take from that.
-        if self._idle.is_idle(consumer) and consumer.source_key not in self._awaited:
+        is_idle = self._idle.is_idle(consumer) or (consumer.closing and not consumer.drain.is_requested)
+        if is_idle and consumer.source_key not in self._awaited:
             return False
         if consumer.closing:  # If its link is about to detach, Artemis requeues the stranded messages in order.
             return bool(consumer.unsettled or consumer.in_transaction) and consumer.source_key is not consumer
@@ -224,28 +236,22 @@ class ArtemisOrder(OrderKeeper):
         """
         # For the same reason, the reader releases nothing. It reads only what it may keep, unless it can return the
         # rest by a detach, which no delay follows.
-        buffer = reader.buffer
+        buffer, head = reader.buffer, Head.UNKNOWN
         limit = _MAX_BACKLOG if _can_detach(reader, blockers) else min(reader.prefetch + 1, _MAX_BACKLOG)
-
-        def must_give_up() -> bool:
-            if reader.closing or len(buffer) >= limit:
-                return True
-            # A fetch would wait behind an unread body, or could meet the first message of another group.
-            return any(each.stream is not None or read_group(reader, each) is not None for each in buffer)
-
-        is_empty = False
         try:
-            if reader.drain.future is None:
+            if reader.drain.future is None and reader.source_key not in self._non_destructive:
                 with withhold_credit(reader):
-                    yield from fetch_until(reader, must_give_up, limit, deadlines, must_empty=True)
-                is_empty = not must_give_up()
+                    head = yield from empty_queue(reader, limit, deadlines)
         finally:
             # This includes a timeout, or else a slow broker would stop the reader.
-            if not is_empty:
+            if head is not Head.NOTHING:
                 self._idle.unblock(blockers)
-        if is_empty:
+        if head is Head.NOTHING:
             yield from self._fetch_from_idle(reader, blockers, deadlines)
-        if len(buffer) > 1 and _can_detach(reader, blockers):
+        elif head is Head.RETAINED:
+            self._non_destructive.append(reader.source_key)
+        # At a detach, a non-destructive queue would lose a message that it has delivered directly.
+        if head in (Head.NOTHING, Head.MESSAGE) and len(buffer) > 1 and _can_detach(reader, blockers):
             self.on_returned([reader], (), list(buffer))
             yield from reader.attachment.reattach(deadlines())
 
@@ -303,9 +309,23 @@ class ArtemisOrder(OrderKeeper):
         # While the queue has messages, a fetch from an idle consumer would only take one of those.
         try:
             if self._idle.list_due(consumer) and not (yield from consumer.fetch(deadlines())):
-                yield from self._fetch_from_idle(consumer, self._idle.list_due(consumer), deadlines)
+                for selector in dict.fromkeys(each.selector for each in self._idle.list_due(consumer)):
+                    if idle := [each for each in self._idle.list_due(consumer) if each.selector == selector]:
+                        yield from self._fetch_if_empty(consumer, idle, deadlines)
         finally:
             consumer.replenish()
+
+    def _fetch_if_empty(
+        self, reader: ClientConsumer, idle: list[ClientConsumer], deadlines: Deadlines
+    ) -> Procedure[None]:
+        # A subscription's consumers all have its selector, so there the reader's drain must serve as proof.
+        is_empty = not can_peek(reader)
+        with suppress(OperationTimeoutError):
+            is_empty = is_empty or (yield from peek(idle[0], deadlines)) is Head.NOTHING
+        if is_empty:
+            yield from self._fetch_from_idle(reader, idle, deadlines)
+        else:
+            self._idle.postpone(idle)
 
     def _fetch_from_idle(
         self, reader: ClientConsumer, idle: list[ClientConsumer], deadlines: Deadlines

@@ -14,20 +14,19 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.session import ClientSession
+from jmsish.client.vendors.artemis_peek import Deadlines, Head, can_peek, peek
 
 # The intervals between fetches from an idle consumer grow without limit, because each fetch can strand a message in
 # turn, or tie a new group to that consumer.
 _FIRST_INTERVAL_SECONDS = 0.05
 _INTERVAL_GROWTH = 4
 _POLL_IDLE_SECONDS = 1.0
-"""A consumer that has polled for itself counts as idle after this time."""
+"""A consumer that has polled for itself, or selects other messages than the reader, counts as idle after this time."""
 _FETCHES_AFTER_EMPTY = 2
 """How many more messages are fetched after a drain has left credit unused, in case it was answered too early."""
-
-Deadlines = Callable[[], float | None]
-"""Returns the deadline for the next response of the broker."""
 
 
 def max_stranded(consumer: ClientConsumer) -> int:
@@ -78,8 +77,32 @@ def fetch_until(
             limit = min(limit, len(buffer) + _FETCHES_AFTER_EMPTY)
 
 
+def empty_queue(reader: ClientConsumer, limit: int, deadlines: Deadlines) -> Procedure[Head]:
+    """Read ahead until the buffer has `limit` messages, and return what may be left. Credit must be withheld."""
+    buffer = reader.buffer
+
+    def is_held_up() -> bool:
+        return reader.closing or any(each.stream is not None for each in buffer)  # Nothing passes an unread body.
+
+    def must_give_up() -> bool:
+        # After a group's message, a fetch from an idle consumer could meet the first message of another group.
+        return is_held_up() or len(buffer) >= limit or any(read_group(reader, each) is not None for each in buffer)
+
+    if not can_peek(reader):
+        yield from fetch_until(reader, must_give_up, limit, deadlines, must_empty=True)
+        return Head.MESSAGE if must_give_up() else Head.NOTHING
+    if must_give_up():
+        return Head.UNKNOWN
+    head, count = Head.MESSAGE, 0
+    while head is Head.MESSAGE and len(buffer) > count and not is_held_up():
+        count = len(buffer)
+        if (head := (yield from peek(reader, deadlines))) is Head.MESSAGE:
+            yield from fetch_until(reader, must_give_up, limit, deadlines, must_empty=True)
+    return Head.MESSAGE if head is Head.NOTHING and must_give_up() else head
+
+
 def _covers(reader: ClientConsumer, other: ClientConsumer) -> bool:
-    """Return whether a queue that is empty for the reader is empty for the other consumer too."""
+    """Return whether the reader selects every message that the other consumer does."""
     return reader.selector in (None, other.selector)
 
 
@@ -87,6 +110,7 @@ def _covers(reader: ClientConsumer, other: ClientConsumer) -> bool:
 class _Watch:
     drain_end: int | None
     """Identifies the drain that may have stranded a message."""
+    since: float
     due: float
     interval: float
     blocks_order: bool
@@ -107,9 +131,11 @@ class IdleConsumers:
     def watch(self, consumer: ClientConsumer, delay: float = 0.0, blocks_order: bool = False) -> None:
         """Start to watch a consumer after its drain. With `blocks_order`, a reader must fetch before it delivers."""
         if consumer.link is not None and max_stranded(consumer):
-            due = self._session.connection.now + delay
+            now = since = self._session.connection.now
+            if self.is_idle(consumer):
+                since = self.watched[consumer].since
             interval = max(delay, _FIRST_INTERVAL_SECONDS)
-            self.watched[consumer] = _Watch(consumer.link.drain_end, due, interval, blocks_order)
+            self.watched[consumer] = _Watch(consumer.link.drain_end, since, now + delay, interval, blocks_order)
 
     def is_idle(self, consumer: ClientConsumer) -> bool:
         """Return whether a consumer is watched, and has not been drained again since."""
@@ -132,12 +158,12 @@ class IdleConsumers:
     def list_due(self, reader: ClientConsumer) -> list[ClientConsumer]:
         """Return the consumers to fetch from now, if the reader finds the queue empty."""
         for sibling in self._session.siblings(reader):
-            if sibling not in self.watched and _covers(reader, sibling):
+            if sibling not in self.watched:
                 self.watch(sibling, _POLL_IDLE_SECONDS)
         now = self._session.connection.now
         due = [each for each in self._list_idle(reader) if self.watched[each].due <= now]
-        # From any other, a fetch would take its own backlog, which a redelivery delay would then hold up.
-        return [each for each in due if _covers(reader, each)]
+        # Consumers with different selectors usually take turns, and need no help.
+        return [each for each in due if _covers(reader, each) or self.watched[each].since + _POLL_IDLE_SECONDS <= now]
 
     def _list_idle(self, reader: ClientConsumer) -> list[ClientConsumer]:
         idle = []
@@ -169,5 +195,10 @@ class IdleConsumers:
                 yield from fetch_until(consumer, lambda: False, 1, deadlines)
             finally:
                 watch.drain_end = link.drain_end
-                watch.due = self._session.connection.now + watch.interval
-                watch.interval *= _INTERVAL_GROWTH
+                self.postpone([consumer])
+
+    def postpone(self, consumers: list[ClientConsumer]) -> None:
+        for consumer in self.watched.keys() & consumers:
+            watch = self.watched[consumer]
+            watch.due = self._session.connection.now + watch.interval
+            watch.interval *= _INTERVAL_GROWTH

@@ -33,6 +33,13 @@ _ADDRESS_SETTINGS = f"""<address-settings>
 <address-setting match="latest.#">
   <default-last-value-key>key</default-last-value-key>
 </address-setting>
+<address-setting match="retained.#">
+  <default-non-destructive>true</default-non-destructive>
+</address-setting>
+<address-setting match="retained-latest.#">
+  <default-non-destructive>true</default-non-destructive>
+  <default-last-value-key>key</default-last-value-key>
+</address-setting>
 <address-setting match="missing.#">
   <auto-create-queues>false</auto-create-queues>
   <auto-create-addresses>false</auto-create-addresses>
@@ -43,6 +50,12 @@ _SECURITY_SETTINGS = """<security-settings>
   <permission type="createAddress" roles="amq"/>
   <permission type="createDurableQueue" roles="amq"/>
   <permission type="consume" roles="amq"/>
+</security-setting>
+<security-setting match="unbrowsable.#">
+  <permission type="createAddress" roles="amq"/>
+  <permission type="createDurableQueue" roles="amq"/>
+  <permission type="consume" roles="amq"/>
+  <permission type="send" roles="amq"/>
 </security-setting>"""
 
 

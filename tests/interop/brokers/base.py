@@ -92,7 +92,8 @@ class Server(ABC):
             behaviour: `plain`, `full` (rejects sends above `CAPACITY`), `forbidden` (no permission to send) or
                 `missing` (does not exist and is not created on demand). Artemis and `DefaultClassic` also have
                 `blocked` (blocks senders when full), and Artemis has `delayed` (a redelivery delay of 500 ms),
-                `postponed` (one of an hour) and `latest` (a last-value queue with the key `key`).
+                `postponed` (one of an hour), `latest` (a last-value queue with the key `key`), `retained`
+                (non-destructive), `retained-latest` (both) and `unbrowsable` (no permission to browse).
         """
         name = f"{behaviour}.{uuid.uuid4().hex[:12]}"
         if behaviour != "missing":

@@ -5,6 +5,7 @@ import pytest
 from jmsish import AcknowledgeMode, MessageFormatError, OperationTimeoutError, Queue
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.vendors import artemis_order
+from jmsish.codec.states import AmqpError
 from tests.support.protocol.racing_peer import RacingPeer
 
 CLIENT, AUTO = AcknowledgeMode.CLIENT, AcknowledgeMode.AUTO
@@ -253,6 +254,14 @@ def test_receive_gets_what_the_poll_of_a_sibling_has_stranded():
     assert describe(peer.run(receiving)) == "2"
 
 
+def test_close_takes_nothing_from_a_backlog_that_has_formed_since_a_poll():
+    peer, _, consumer = start(prefetch=0, sent=1)
+    assert receive(peer, consumer, 1) == "none"
+    peer.send(2)
+    peer.run(consumer.close())
+    assert list_releases(peer) == []
+
+
 def test_idle_consumer_is_offered_no_message_group():
     peer, session, _ = start(sent=1)
     second = peer.consumer(session)
@@ -320,16 +329,62 @@ def test_successor_keeps_its_link_when_it_is_the_last_one():
     assert second.link is link
 
 
-@pytest.mark.parametrize("selector", [None, "size = 1"])
-def test_consumer_with_another_selector_is_left_alone(selector):
+def start_with_selectors(selector, **races):
     peer = RacingPeer()
     session = peer.session(AUTO)
     first, second = (ClientConsumer(session, Queue("q"), prefetch=10, selector=each) for each in (selector, "size = 2"))
     peer.run(session.add_consumer(first))
+    peer.script(**races)
     peer.run(session.add_consumer(second))
+    return peer, first, second
+
+
+@pytest.mark.parametrize("selector", [None, "size = 1"])
+@pytest.mark.parametrize(("backlog", "idle_seconds"), [(0, 0), (1, 60)])
+def test_consumer_with_another_selector_is_left_alone_if_in_use_or_with_a_backlog(selector, backlog, idle_seconds):
+    peer, first, second = start_with_selectors(selector)
+    peer.selects = lambda link, entry: "size = 2" not in str(link.remote_source.filter)
+    peer.send(backlog)
+    peer.core.now += idle_seconds
     link, used_credit = first.link, first.link.delivery_count
     assert receive(peer, second, 1) == "none"
     assert (first.link, link.delivery_count) == (link, used_credit)
+
+
+@pytest.mark.parametrize("selector", [None, "size > 1"])
+def test_receive_gets_what_is_stranded_at_a_consumer_with_another_selector(selector):
+    peer, _, second = start_with_selectors(selector, drain=[0, 1])
+    assert len(peer.stranded[peer.links[0]]) == 1
+    receiving = peer.begin(second.receive(None))
+    peer.core.tick(peer.core.now + 1)
+    assert describe(peer.run(receiving)) == "1"
+
+
+def test_forbidden_browser_is_tried_once_and_leaves_the_idle_consumer_alone(caplog):
+    peer, session, first = start(sent=1)
+    second = peer.consumer(session)
+    peer.answer_attach = lambda link: link.refuse(AmqpError("amqp:unauthorized-access", "no BROWSE"))
+    used_credit = first.link.delivery_count
+    assert receive(peer, second, 1) == "none"
+    peer.send(2)
+    peer.core.now += 60
+    assert receive(peer, second, 3) == "2 3 none"
+    assert (len(peer.browsers), first.link.delivery_count) == (1, used_credit)
+    (warning,) = caplog.messages
+    assert "grant the permission 'browse'" in warning
+
+
+@pytest.mark.parametrize("backlog", [0, 1])
+def test_unanswered_browser_is_detached_and_stops_no_receive(backlog):
+    peer, session, first = start(sent=1)
+    second = peer.consumer(session)
+    peer.answers_browsers = False
+    peer.send(backlog)
+    assert receive(peer, second, 1) == "none"
+    peer.send()
+    assert describe(peer.run(second.receive(None))) == "2"
+    assert peer.browsers
+    assert list(session.links) == [first, second]
 
 
 def test_early_response_to_a_drain_is_not_taken_for_an_empty_queue():
