@@ -99,6 +99,23 @@ async def move_with_siblings(case):
 
 
 @program()
+async def move_beside_idle_consumer(case):
+    """The first consumer has nothing to release, so on Artemis the second browses, reads ahead and reattaches."""
+
+    async def move_all(consumer):
+        while not case.ledger.is_done():
+            await case.commit(session, [await case.forward(producer, await case.receive(consumer))])
+
+    await case.seed(1)
+    session, first, producer = await _open_links(case)
+    await move_all(first)
+    second = await call(session.create_consumer(case.source))
+    await case.seed(2)
+    await move_all(second)
+    await case.close_consumers(first, second)
+
+
+@program()
 async def move_in_listener(case):
     await case.seed(3)
     session, consumer, producer = await _open_links(case)
