@@ -14,8 +14,9 @@ fetched:
 After two returns, the consumer takes a group's messages one at a time instead. A clean stop then finishes the message
 that the consumer has asked for, and leaves the others untouched in the queue, whatever limit a policy has set.
 
-A listener with ``list_size`` returns a whole list at once, so it treats all of its messages as one group. Only beside a
-suspect does that not apply: no message without a real group is held through a crash.
+A listener with ``list_size`` returns a whole list at once, so it treats all of its messages as one group. That does not
+apply beside a suspect, since no message without a real group is held through a crash. Nor does it apply if the queue's
+arguments show a delivery limit that those returns would use up.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from jmsish.app.routing import Dispatcher
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
+from jmsish.client.vendors.rabbitmq.dead_letters import removes_after
 from jmsish.client.vendors.rabbitmq.returns import count_clean_returns, counted_release
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage, delivery_count_of
@@ -79,7 +81,7 @@ class ReturnedMessages:
         self._connection = consumer.session.connection
         self._dispatcher = dispatcher
         self._state = dispatcher.state
-        self._takes_lists = dispatcher.flow.list_size is not None
+        self._treats_all_as_group = dispatcher.flow.list_size is not None
         self._policies = [listener.policy for listener in dispatcher.listeners.values()]
         self._returns_together = min(map(count_returns_together, self._policies))
         self._has_looked = False
@@ -135,6 +137,9 @@ class ReturnedMessages:
         """Fetch the remaining returned messages into the consumer's buffer, and restore their order."""
         consumer = self._consumer
         self._has_looked = True
+        if self._treats_all_as_group and not self.has_timed_out and any(map(self._needs_fetch, consumer.buffer)):
+            address, returns = consumer.queue_address or consumer.address, self._returns_together + 1
+            self._treats_all_as_group = not (yield from removes_after(self._connection, address, returns))
         needs_fetch = any(map(self._needs_fetch, consumer.buffer))
         if needs_fetch and not any(map(self._is_near_limit, consumer.buffer)):
             self.are_held = True
@@ -170,11 +175,11 @@ class ReturnedMessages:
             self._state.sole_returns.pop(consumer.destination, None)
 
     def _keeps_order_of(self, delivery: Delivery) -> bool:
-        return self._takes_lists or is_grouped(self._consumer, delivery)
+        return self._treats_all_as_group or is_grouped(self._consumer, delivery)
 
     def _holds_group(self) -> bool:
         """Return whether the returned messages are held for the sake of a real group."""
-        if self.are_held and self._takes_lists:
+        if self.are_held and self._treats_all_as_group:
             # Copy the buffer, because a message may arrive in another thread.
             return any(is_grouped(self._consumer, each) for each in self._consumer.buffer.copy())
         return self.are_held

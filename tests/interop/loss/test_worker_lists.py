@@ -66,6 +66,26 @@ def test_deployment_keeps_the_order_of_an_exclusive_queue(server, site, app, err
     assert handled == bodies
 
 
+@on_brokers("rabbitmq:quorum")
+@pytest.mark.parametrize(("limit", "kept"), [(1, 9), (2, 10)])
+def test_stops_during_a_pause_spend_no_low_delivery_limit_on_order(server, site, app, limit, kept):
+    """With a limit of 1, RabbitMQ deletes the message that has paused twice."""
+    site.source = f"limited.{uuid.uuid4().hex}"
+    with jmsish.JMSTemplate(site.url) as jms:
+        jms.declare_queue(site.source, arguments={"x-delivery-limit": limit})
+        send_backlog(site, numbers(10))
+
+        def pause(bodies, context):
+            raise jmsish.DependencyDown
+
+        for _ in range(limit + 1):
+            worker = app.Worker(site.url)
+            collect(site, worker, pause, list_size=10, backoff=3600, max_backoff=3600)
+            with run_on_virtual_time(worker):
+                wait_for(lambda worker=worker: worker.health.paused)
+        wait_for(lambda: jms.queue_info(site.source).available == kept)
+
+
 def _run_up_to(site, worker, last):
     """Stop a worker during its call for the body `last`, and return the bodies that it has handled."""
     may_end = threading.Event()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 from jmsish.client.connection import ClientConnection
 from jmsish.client.operations import Interrupted, Procedure
 from jmsish.client.vendors.rabbitmq.provisioner import queues_of
@@ -11,15 +14,26 @@ from jmsish.errors import JMSError
 
 def dead_letters_returns(connection: ClientConnection, address: str | None) -> Procedure[bool]:
     """Return whether a queue's arguments show that such a message will go to a dead-letter exchange."""
+    arguments = yield from _read_quorum_arguments(connection, address)
+    # Without a delivery limit, the message would come back for ever, and never reach the exchange.
+    return "x-dead-letter-exchange" in arguments and arguments.get("x-delivery-limit") != -1
+
+
+def removes_after(connection: ClientConnection, address: str | None, returns: int) -> Procedure[bool]:
+    """Return whether a queue's arguments show that it deletes or dead-letters a message that comes back so often."""
+    arguments = yield from _read_quorum_arguments(connection, address)
+    limit = arguments.get("x-delivery-limit")
+    return isinstance(limit, int) and 0 <= limit < returns
+
+
+def _read_quorum_arguments(connection: ClientConnection, address: str | None) -> Procedure[Mapping[str, Any]]:
+    """Return no arguments for another type of queue, or if the broker does not describe it."""
     queues = queues_of(connection)
     name = queue_name(address)
     if queues is None or name is None or connection.offline:
-        return False
+        return {}
     try:
         queue = yield from queues.describe(name, waits=False)
     except (JMSError, Interrupted):
-        return False
-    if queue is None or "x-dead-letter-exchange" not in queue.arguments:
-        return False
-    # Without a delivery limit, the message would come back for ever, and never reach the exchange.
-    return queue.type == "quorum" and queue.arguments.get("x-delivery-limit") != -1
+        return {}
+    return queue.arguments if queue is not None and queue.type == "quorum" else {}
