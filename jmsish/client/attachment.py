@@ -4,7 +4,6 @@
     a probe has ended, or may have caused a refusal         the broker's detach
     the broker redirects the link, or ends it as idle       the broker's detach
     only a detach can return messages for a sibling         the broker's detach
-    a release would delay the messages on Artemis           the broker's detach
     the transaction coordinator is unreachable              `resume`
 
 `link_state` has the life of the consumer itself, and `recovery` restores its link after a lost connection.
@@ -48,12 +47,6 @@ class LinkAttachment:
         """The consumer has no link because the session's transaction coordinator is unreachable."""
         self._is_replacing_link = False
         """The consumer has detached its link in order to attach another, and awaits the peer's response."""
-
-    @property
-    def is_pending(self) -> bool:
-        """Whether the consumer is waiting for the broker to attach a link, or to end the one that it replaces."""
-        consumer = self._consumer
-        return (consumer.link is not None or self._is_replacing_link) and not consumer.attached.done()
 
     def attach(self) -> None:
         """Write the attach frame. Raise `IllegalStateError` if the subscription conflicts with an open one."""
@@ -160,7 +153,7 @@ class LinkAttachment:
         if consumer.closing:
             consumer.on_link_ended(None)
         elif session.is_active and consumer.reattach_policy.should_reattach(error, consumer.attached.done()):
-            self._attach_after_detach()
+            self._reattach()
         else:
             consumer.on_link_ended(self._detach_error(error))
 
@@ -182,7 +175,7 @@ class LinkAttachment:
             hint += connection.provisioner.missing_queue_hint(consumer.destination, error)
         return error_from_peer(consumer.label, error, "link", hint=hint)
 
-    def _attach_after_detach(self) -> None:
+    def _reattach(self) -> None:
         consumer = self._consumer
         connection, prefetched = consumer.session.connection, len(consumer.buffer)
         consumer.drop_link()
@@ -223,17 +216,13 @@ class LinkAttachment:
     def release_by_reattaching(self) -> Procedure[None]:
         """Let a sibling have the unread messages, if only a detach can return them."""
         consumer = self._consumer
-        if consumer.can_release_by_detaching and consumer.may_hold_unread:
-            yield from self.reattach(consumer.session.connection.request_deadline())
-
-    def reattach(self, deadline: float | None) -> Procedure[None]:
-        """Replace the link, so that the broker takes back everything that it has assigned to it."""
-        consumer = self._consumer
         link = consumer.link
-        if link is not None and link.attached and consumer.attached.done() and not consumer.closing:
+        if not consumer.can_release_by_detaching or consumer.closing or link is None or not consumer.attached.done():
+            return
+        if link.attached and consumer.may_hold_unread:
             consumer.attached = StepFuture()
             self._replace_link(link, closed=not consumer.is_durable)
-            yield consumer.attached, deadline
+            yield consumer.attached, consumer.session.connection.request_deadline()
 
     def _replace_link(self, link: Link, closed: bool) -> None:
         consumer = self._consumer
@@ -244,8 +233,6 @@ class LinkAttachment:
     def _attach_replacement(self) -> None:
         consumer = self._consumer
         if consumer.closing or consumer.failure is not None or consumer.session.engine_session.output_closed:
-            if consumer.closing and consumer.failure is None:
-                complete(consumer.attached)  # The close waits for a receive, which may be waiting for the new link.
             return
         try:
             if self.is_suspended:

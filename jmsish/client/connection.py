@@ -179,7 +179,7 @@ class ClientConnection:
         Doing so earlier would grant too much, because deliveries that have used credit may not be in the buffer yet.
         """
         self.unbrowsable: set[Destination] = set()
-        """The queues that the library was forbidden to browse. The broker would log each further attempt."""
+        """The queues that the library was forbidden to browse. It does not try them again."""
         self._current_events: list[tuple[Any, ...]] = []
         self._name_counter = 0
         self._warned_of_early_delivery = False

@@ -522,7 +522,7 @@ class ClientConsumer(LinkOwner):
                 if session.shared_sources:
                     yield from self._release_idle_siblings()
                 order = session.deliveries.order
-                if order is not None and (self.buffer or order.has_due_fetch(self)):
+                if order is not None and (self.buffer or order.has_due_fetch(self, is_poll=not wait)):
                     try:
                         yield from self.restore_order(deadline)
                     except OperationTimeoutError:
@@ -670,7 +670,7 @@ class ClientConsumer(LinkOwner):
             link = self.link
             if connection.offline:
                 yield from connection.wait_online(deadline, self.reconnect_waiter)
-            elif self.attachment.is_pending:  # Its drain would end at once, and prove nothing.
+            elif link is not None and not self.attached.done():  # Its drain would end at once, and prove nothing.
                 yield self.attached, deadline or connection.request_deadline()
             elif not (yield from self.drain.fetch(drain, catch_up)):
                 return False

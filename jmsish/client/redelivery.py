@@ -148,10 +148,10 @@ class OrderKeeper(ABC):
 
     @abstractmethod
     def limits_prefetch(self, consumer: ClientConsumer) -> bool:
-        """Return whether a consumer must not read ahead, because an idle one may hold an earlier message."""
+        """Return whether a consumer must not read ahead, because a closed one may hold an earlier message."""
 
     @abstractmethod
-    def has_due_fetch(self, consumer: ClientConsumer) -> bool:
+    def has_due_fetch(self, consumer: ClientConsumer, is_poll: bool) -> bool:
         """Return whether a consumer with an empty buffer should run `fetch_due` before it waits or polls."""
 
     @abstractmethod

@@ -8,15 +8,11 @@ modified outcome does not, so a new message can land among the returned ones.
     another message arrives before the returned ones    looks ahead, until `AwaitedMessages` can choose
     a requeue leaves a consumer without credit          fetches from it up to a returned message, and releases all
     a consumer without prefetch first recovers          fetches and releases one message; see `artemis_delay`
-    no message came as proof, and a sibling gets one    first empties the queue, and fetches from the idle consumer
-    the same, and a sibling finds the queue empty       fetches from the idle consumer, at growing intervals
-
-The last two fetches need proof that the queue has nothing for the idle consumer; see `artemis_peek`.
+    no message came as proof, and a sibling runs out    fetches from the idle consumer; see `IdleConsumers`
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -28,10 +24,9 @@ from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import OrderKeeper
 from jmsish.client.session import ClientSession
 from jmsish.client.vendors.artemis_delay import DelayEvidence
-from jmsish.client.vendors.artemis_peek import Deadlines, Head, can_peek, peek
+from jmsish.client.vendors.artemis_peek import Deadlines
 from jmsish.client.vendors.artemis_stranding import (
     IdleConsumers,
-    empty_queue,
     fetch_until,
     max_stranded,
     withhold_credit,
@@ -47,8 +42,6 @@ _UNCOUNTED_BYTES = 90_000
 """A little less than the size above which Artemis sends no delivery count."""
 _MIN_DIRECT, _MAX_DIRECT = 2, 64
 """How many direct deliveries in a row are allowed for. Each needs credit, so the number grows with the prefetch."""
-_MAX_BACKLOG = 16
-"""A consumer reads at most this far ahead to empty the queue for a fetch from an idle one."""
 _MAX_PASSES = 4
 """How often a requeue fetches from an idle consumer, if each fetch may have stranded another message."""
 
@@ -69,8 +62,6 @@ class ArtemisOrder(OrderKeeper):
         self._unanswered: tuple[AwaitedMessages, int | None] | None = None
         """What the latest look ahead was for, and its link's `drain_end`, if it has timed out."""
         self._delay = DelayEvidence()
-        self._non_destructive: deque[Hashable] = deque(maxlen=_MAX_SOURCES)
-        """Queues on which each consumer has an order of its own, so that a reader need not read ahead."""
         self._has_recovered = False
         """Whether the latest return included a failed message."""
 
@@ -134,8 +125,7 @@ class ArtemisOrder(OrderKeeper):
                 if self._must_free(consumer, consumers):
                     yield from self._free(consumer, deadline, has_recovered and self._delay.must_test(consumer))
             if consumer.closed or self._session.has_sibling(consumer):
-                # A consumer that has delivered nothing has begun no order, and one without prefetch was only polling.
-                self._idle.watch(consumer, blocks_order=bool(consumer.delivered_count and consumer.prefetch))
+                self._idle.watch(consumer)
                 self.is_active = True
 
     def _free(self, consumer: ClientConsumer, deadline: float | None, must_fetch: bool) -> Procedure[None]:
@@ -171,9 +161,9 @@ class ArtemisOrder(OrderKeeper):
         """Return whether the consumer's next credit may never come, or it cannot look ahead when that does."""
         if consumer.browsing or consumer.link_replaced or consumer.link is None:
             return False
-        # A backlog may have formed since an idle consumer's drain. Only a returned message is safe to take from that.
-        is_idle = self._idle.is_idle(consumer) or (consumer.closing and not consumer.drain.is_requested)
-        if is_idle and consumer.source_key not in self._awaited:
+        # A backlog may have formed since an earlier drain, and a fetch would take a good message from it.
+        is_drain_old = consumer.closing and not consumer.drain.is_requested and consumer.source_key not in self._awaited
+        if is_drain_old or self._idle.is_idle(consumer):
             return False
         if consumer.closing:  # If its link is about to detach, Artemis requeues the stranded messages in order.
             return bool(consumer.unsettled or consumer.in_transaction) and consumer.source_key is not consumer
@@ -183,7 +173,7 @@ class ArtemisOrder(OrderKeeper):
         return not consumer.prefetch or self._session.has_sibling(consumer) or bool(consumer.link.stream_threshold)
 
     def limits_prefetch(self, consumer: ClientConsumer) -> bool:
-        return bool(self._idle.watched and self._idle.list_blockers(consumer))
+        return bool(self._idle.watched and not consumer.delivered_count and self._idle.list_closed(consumer))
 
     def on_link_ended(self, consumer: ClientConsumer) -> None:
         self._delay.forget(consumer)
@@ -198,7 +188,7 @@ class ArtemisOrder(OrderKeeper):
             return True
         if not self._idle.watched:
             return self._admit_in_order(consumer)
-        if self._idle.list_unchecked(consumer) or not self._admit_in_order(consumer):
+        if not self._admit_in_order(consumer):
             return False
         self._idle.on_admitted(consumer)
         return True
@@ -221,39 +211,8 @@ class ArtemisOrder(OrderKeeper):
 
     def find_next(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
         deadlines = partial(self._session.connection.request_deadline, at_most)
-        if blockers := self._idle.list_unchecked(consumer):
-            yield from self._check_blockers(consumer, blockers, deadlines)
-        elif (awaited := self._awaited.get(consumer.source_key)) is not None:
+        if (awaited := self._awaited.get(consumer.source_key)) is not None:
             yield from self._look_ahead(consumer, awaited, deadlines)
-
-    def _check_blockers(
-        self, reader: ClientConsumer, blockers: list[ClientConsumer], deadlines: Deadlines
-    ) -> Procedure[None]:
-        """Fetch from the idle consumers if the reader can empty the queue, and otherwise stop waiting for them.
-
-        From a backlog, that fetch would take a good message. Artemis would tie its group to the idle consumer, and so
-        stop the queue, or apply a redelivery delay at its release.
-        """
-        # For the same reason, the reader releases nothing. It reads only what it may keep, unless it can return the
-        # rest by a detach, which no delay follows.
-        buffer, head = reader.buffer, Head.UNKNOWN
-        limit = _MAX_BACKLOG if _can_detach(reader, blockers) else min(reader.prefetch + 1, _MAX_BACKLOG)
-        try:
-            if reader.drain.future is None and reader.source_key not in self._non_destructive:
-                with withhold_credit(reader):
-                    head = yield from empty_queue(reader, limit, deadlines)
-        finally:
-            # This includes a timeout, or else a slow broker would stop the reader.
-            if head is not Head.NOTHING:
-                self._idle.unblock(blockers)
-        if head is Head.NOTHING:
-            yield from self._fetch_from_idle(reader, blockers, deadlines)
-        elif head is Head.RETAINED:
-            self._non_destructive.append(reader.source_key)
-        # At a detach, a non-destructive queue would lose a message that it has delivered directly.
-        if head in (Head.NOTHING, Head.MESSAGE) and len(buffer) > 1 and _can_detach(reader, blockers):
-            self.on_returned([reader], (), list(buffer))
-            yield from reader.attachment.reattach(deadlines())
 
     def _look_ahead(self, consumer: ClientConsumer, awaited: AwaitedMessages, deadlines: Deadlines) -> Procedure[None]:
         """Fetch an awaited message, or drop the record if all have expired, are delayed or have gone elsewhere."""
@@ -294,61 +253,22 @@ class ArtemisOrder(OrderKeeper):
 
     # Before a wait
 
-    def has_due_fetch(self, consumer: ClientConsumer) -> bool:
+    def has_due_fetch(self, consumer: ClientConsumer, is_poll: bool) -> bool:
         if not (self._idle.watched or self._session.shared_sources):
             return False
-        return bool(self._idle.list_due(consumer) or self._list_detaching(consumer))
+        return bool(self._idle.list_due(consumer, is_poll) or self._list_detaching(consumer))
 
     def _list_detaching(self, consumer: ClientConsumer) -> list[ClientConsumer]:
-        return [each for each in self._idle.list_blockers(consumer) if each.link is not None and not each.link.attached]
+        return [each for each in self._idle.list_closed(consumer) if each.link is not None and not each.link.attached]
 
     def fetch_due(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
         deadlines = partial(self._session.connection.request_deadline, at_most)
         for closed in self._list_detaching(consumer):
             yield closed.ended, deadlines()
-        # While the queue has messages, a fetch from an idle consumer would only take one of those.
         try:
-            if self._idle.list_due(consumer) and not (yield from consumer.fetch(deadlines())):
-                for selector in dict.fromkeys(each.selector for each in self._idle.list_due(consumer)):
-                    if idle := [each for each in self._idle.list_due(consumer) if each.selector == selector]:
-                        yield from self._fetch_if_empty(consumer, idle, deadlines)
+            yield from self._idle.fetch_due(consumer, deadlines)
         finally:
             consumer.replenish()
-
-    def _fetch_if_empty(
-        self, reader: ClientConsumer, idle: list[ClientConsumer], deadlines: Deadlines
-    ) -> Procedure[None]:
-        # A subscription's consumers all have its selector, so there the reader's drain must serve as proof.
-        is_empty = not can_peek(reader)
-        with suppress(OperationTimeoutError):
-            is_empty = is_empty or (yield from peek(idle[0], deadlines)) is Head.NOTHING
-        if is_empty:
-            yield from self._fetch_from_idle(reader, idle, deadlines)
-        else:
-            self._idle.postpone(idle)
-
-    def _fetch_from_idle(
-        self, reader: ClientConsumer, idle: list[ClientConsumer], deadlines: Deadlines
-    ) -> Procedure[None]:
-        # The failure of an idle consumer is not the reader's.
-        with suppress(JMSError):
-            for consumer in idle:
-                yield from self._idle.fetch(consumer, reader, deadlines)
-                # Only the broker knows whether this message or the reader's is the older, so both go back.
-                if consumer.buffer:
-                    yield from self._session.requeue([consumer, reader], deadlines())
-
-
-def _can_detach(reader: ClientConsumer, others: list[ClientConsumer]) -> bool:
-    """Return whether a consumer with prefetch loses nothing by a detach: no group, no message and no subscription."""
-    if reader.delivered_count or not reader.prefetch or reader.drain.future is not None:
-        return False
-    if reader.link is None or reader.link.stream_threshold:  # A streamed body could hold up the detach.
-        return False
-    if any(each.is_presettled for each in reader.buffer) or (reader.destination.is_topic and not reader.is_durable):
-        return False
-    # Artemis can be set to purge a queue when its last consumer leaves.
-    return any(each.link is not None and each.link.attached for each in others)
 
 
 def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages) -> int:

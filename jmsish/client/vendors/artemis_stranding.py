@@ -9,6 +9,7 @@ A new link would free such messages too, but would move message groups and an ex
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,14 +18,15 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.session import ClientSession
-from jmsish.client.vendors.artemis_peek import Deadlines, Head, can_peek, peek
+from jmsish.client.vendors.artemis_peek import Deadlines, is_queue_empty
+from jmsish.errors import JMSError
 
-# The intervals between fetches from an idle consumer grow without limit, because each fetch can strand a message in
-# turn, or tie a new group to that consumer.
-_FIRST_INTERVAL_SECONDS = 0.05
+_QUIET_SECONDS = 0.5
+"""How long a queue must have had no message for the session before a fetch from an idle consumer."""
 _INTERVAL_GROWTH = 4
+"""The intervals between those fetches grow without limit, because each can strand a message in turn."""
 _POLL_IDLE_SECONDS = 1.0
-"""A consumer that has polled for itself, or selects other messages than the reader, counts as idle after this time."""
+"""A consumer that has polled for itself counts as idle after this time."""
 _FETCHES_AFTER_EMPTY = 2
 """How many more messages are fetched after a drain has left credit unused, in case it was answered too early."""
 
@@ -45,11 +47,11 @@ def withhold_credit(consumer: ClientConsumer) -> Iterator[None]:
 
 
 def fetch_until(
-    consumer: ClientConsumer, is_found: Callable[[], bool], limit: int, deadlines: Deadlines, must_empty: bool = False
+    consumer: ClientConsumer, is_found: Callable[[], bool], limit: int, deadlines: Deadlines
 ) -> Procedure[None]:
     """Fetch until `is_found`, or the buffer has `limit` messages, or the queue is empty. Credit must be withheld.
 
-    Unless `must_empty` is set, this also ends soon after a drain has left credit unused, so as not to follow a sender.
+    This also ends soon after a drain has left credit unused, so as not to follow a sender.
     """
     link, buffer, drain = consumer.link, consumer.buffer, consumer.drain
     if link is None:
@@ -73,97 +75,68 @@ def fetch_until(
         count, drain_end = len(buffer), link.drain_end
         if not (yield from drain.fetch(drain_link, catch_up)):
             return
-        if link.drain_end != drain_end and not must_empty:
+        if link.drain_end != drain_end:
             limit = min(limit, len(buffer) + _FETCHES_AFTER_EMPTY)
-
-
-def empty_queue(reader: ClientConsumer, limit: int, deadlines: Deadlines) -> Procedure[Head]:
-    """Read ahead until the buffer has `limit` messages, and return what may be left. Credit must be withheld."""
-    buffer = reader.buffer
-
-    def is_held_up() -> bool:
-        return reader.closing or any(each.stream is not None for each in buffer)  # Nothing passes an unread body.
-
-    def must_give_up() -> bool:
-        # After a group's message, a fetch from an idle consumer could meet the first message of another group.
-        return is_held_up() or len(buffer) >= limit or any(read_group(reader, each) is not None for each in buffer)
-
-    if not can_peek(reader):
-        yield from fetch_until(reader, must_give_up, limit, deadlines, must_empty=True)
-        return Head.MESSAGE if must_give_up() else Head.NOTHING
-    if must_give_up():
-        return Head.UNKNOWN
-    head, count = Head.MESSAGE, 0
-    while head is Head.MESSAGE and len(buffer) > count and not is_held_up():
-        count = len(buffer)
-        if (head := (yield from peek(reader, deadlines))) is Head.MESSAGE:
-            yield from fetch_until(reader, must_give_up, limit, deadlines, must_empty=True)
-    return Head.MESSAGE if head is Head.NOTHING and must_give_up() else head
-
-
-def _covers(reader: ClientConsumer, other: ClientConsumer) -> bool:
-    """Return whether the reader selects every message that the other consumer does."""
-    return reader.selector in (None, other.selector)
 
 
 @dataclass(slots=True)
 class _Watch:
     drain_end: int | None
     """Identifies the drain that may have stranded a message."""
-    since: float
     due: float
-    interval: float
-    blocks_order: bool
-    checked: int = 0
-    """How many of the queue's next messages are older than any that this drain can have stranded."""
+    serves_poll: bool
+    """Whether a receive that is about to return nothing fetches before `due`. That holds for the first fetch only."""
+    interval: float = _QUIET_SECONDS
 
 
 class IdleConsumers:
     """The consumers of a session that may have a stranded message, and no credit with which it could come.
 
-    This class says when another consumer of the same queue, the *reader*, should fetch from them.
+    Another consumer of the same queue, the *reader*, fetches from them. A fetch can take a new message instead, whose
+    release a redelivery delay would follow, or whose group Artemis would tie to the idle consumer. So a reader fetches:
+
+        only when it has run out of messages, and never to keep their order
+        only if it selects all that the idle consumer does, so that its own credit keeps the queue empty
+        never after it has met a message group
     """
 
     def __init__(self, session: ClientSession) -> None:
         self._session = session
         self.watched: dict[ClientConsumer, _Watch] = {}
 
-    def watch(self, consumer: ClientConsumer, delay: float = 0.0, blocks_order: bool = False) -> None:
-        """Start to watch a consumer after its drain. With `blocks_order`, a reader must fetch before it delivers."""
-        if consumer.link is not None and max_stranded(consumer):
-            now = since = self._session.connection.now
-            if self.is_idle(consumer):
-                since = self.watched[consumer].since
-            interval = max(delay, _FIRST_INTERVAL_SECONDS)
-            self.watched[consumer] = _Watch(consumer.link.drain_end, since, now + delay, interval, blocks_order)
+    def watch(self, consumer: ClientConsumer, has_polled: bool = False) -> None:
+        """Start to watch a consumer after its drain."""
+        if consumer.link is not None and max_stranded(consumer) and not self.is_idle(consumer):
+            due = self._session.connection.now + (_POLL_IDLE_SECONDS if has_polled else _QUIET_SECONDS)
+            self.watched[consumer] = _Watch(consumer.link.drain_end, due, serves_poll=not has_polled)
 
     def is_idle(self, consumer: ClientConsumer) -> bool:
         """Return whether a consumer is watched, and has not been drained again since."""
         watch, link = self.watched.get(consumer), consumer.link
         return watch is not None and link is not None and link.drain_end == watch.drain_end
 
-    def list_blockers(self, reader: ClientConsumer) -> list[ClientConsumer]:
-        """Return the consumers that may hold a message that the reader should deliver before its next one."""
-        idle = self._list_idle(reader)
-        return [each for each in idle if self.watched[each].blocks_order and each.selector == reader.selector]
-
-    def list_unchecked(self, reader: ClientConsumer) -> list[ClientConsumer]:
-        """Return the blockers to fetch from before the reader delivers its next message."""
-        return [each for each in self.list_blockers(reader) if not self.watched[each].checked]
+    def list_closed(self, reader: ClientConsumer) -> list[ClientConsumer]:
+        """Return the consumers whose detach will free their stranded messages."""
+        return [each for each in self._list_idle(reader) if each.closed]
 
     def on_admitted(self, reader: ClientConsumer) -> None:
-        for each in self.list_blockers(reader):
-            self.watched[each].checked -= 1
+        """Postpone the fetches, because the reader is about to deliver its first buffered message."""
+        if idle := self._list_idle(reader):
+            has_group = read_group(reader, reader.buffer[0]) is not None
+            due = math.inf if has_group else self._session.connection.now + _QUIET_SECONDS
+            for consumer in idle:
+                watch = self.watched[consumer]
+                watch.due = max(watch.due, due)
+                watch.serves_poll &= not has_group
 
-    def list_due(self, reader: ClientConsumer) -> list[ClientConsumer]:
+    def list_due(self, reader: ClientConsumer, is_poll: bool) -> list[ClientConsumer]:
         """Return the consumers to fetch from now, if the reader finds the queue empty."""
         for sibling in self._session.siblings(reader):
-            if sibling not in self.watched:
-                self.watch(sibling, _POLL_IDLE_SECONDS)
-        now = self._session.connection.now
-        due = [each for each in self._list_idle(reader) if self.watched[each].due <= now]
-        # Consumers with different selectors usually take turns, and need no help.
-        return [each for each in due if _covers(reader, each) or self.watched[each].since + _POLL_IDLE_SECONDS <= now]
+            if sibling not in self.watched and _covers(reader, sibling):
+                self.watch(sibling, has_polled=True)
+        now, watched = self._session.connection.now, self.watched
+        idle = self._list_idle(reader)
+        return [each for each in idle if watched[each].due <= now or (is_poll and watched[each].serves_poll)]
 
     def _list_idle(self, reader: ClientConsumer) -> list[ClientConsumer]:
         idle = []
@@ -173,32 +146,45 @@ class IdleConsumers:
                 continue
             if link is None or link.credit or link.drain_end != watch.drain_end or not link.drained_credit:
                 del self.watched[consumer]
-            elif consumer is not reader and consumer.source_key == reader.source_key and not reader.browsing:
+            elif consumer is not reader and consumer.source_key == reader.source_key and _covers(reader, consumer):
                 idle.append(consumer)
         return idle
 
-    def unblock(self, consumers: list[ClientConsumer]) -> None:
-        for consumer in self.watched.keys() & consumers:
-            self.watched[consumer].blocks_order = False
-
-    def fetch(self, consumer: ClientConsumer, reader: ClientConsumer, deadlines: Deadlines) -> Procedure[None]:
-        """Fetch one message from a watched consumer, and schedule the next fetch."""
-        link, watch = consumer.link, self.watched.get(consumer)
-        if link is None or watch is None or consumer.drain.future is not None:
+    def fetch_due(self, reader: ClientConsumer, deadlines: Deadlines) -> Procedure[None]:
+        """Return to the queue what is stranded at the consumers that are due. Stop when the reader has a message."""
+        if not self.list_due(reader, is_poll=True) or (yield from reader.fetch(deadlines())):
             return
-        watch.checked = len(reader.buffer)
-        if reader.buffer:
-            watch.interval = _FIRST_INTERVAL_SECONDS
-        with withhold_credit(consumer):
-            consumer.drain.precedes_requeue = True
-            try:
-                yield from fetch_until(consumer, lambda: False, 1, deadlines)
-            finally:
-                watch.drain_end = link.drain_end
-                self.postpone([consumer])
-
-    def postpone(self, consumers: list[ClientConsumer]) -> None:
-        for consumer in self.watched.keys() & consumers:
-            watch = self.watched[consumer]
-            watch.due = self._session.connection.now + watch.interval
+        reader.grant_once()
+        is_empty = yield from is_queue_empty(reader, deadlines)
+        for consumer in self.list_due(reader, is_poll=True):
+            if reader.buffer or reader.closing:
+                return
+            if (watch := self.watched.get(consumer)) is None:
+                continue
+            watch.due, watch.serves_poll = self._session.connection.now + watch.interval, False
             watch.interval *= _INTERVAL_GROWTH
+            try:
+                if is_empty and (yield from _fetch_one(consumer, watch, deadlines)):
+                    self.watched.pop(consumer, None)  # The requeue then frees any others.
+                    yield from self._session.requeue([consumer, reader], deadlines())
+                    return
+            except JMSError:  # The failure of an idle consumer is not the reader's.
+                is_empty = False
+
+
+def _fetch_one(consumer: ClientConsumer, watch: _Watch, deadlines: Deadlines) -> Procedure[bool]:
+    link = consumer.link
+    if link is None or consumer.drain.future is not None:
+        return False
+    with withhold_credit(consumer):
+        consumer.drain.precedes_requeue = True
+        try:
+            yield from fetch_until(consumer, lambda: False, 1, deadlines)
+        finally:
+            watch.drain_end = link.drain_end
+    return bool(consumer.buffer)
+
+
+def _covers(reader: ClientConsumer, other: ClientConsumer) -> bool:
+    """Return whether the reader selects every message that the other consumer does."""
+    return not reader.browsing and reader.selector in (None, other.selector)

@@ -29,9 +29,11 @@ class Program:
         self.prefetch, self.rate = choose([0, 1, 2, 5, 1000]), choose([0.1, 0.3, 0.6])
         self.consumers = [self.peer.consumer(self.session, self.prefetch)]
         self.done, self.held, self.failures, self.direct = 0, 0, Counter(), 0
+        self.left_empty, self.may_be_late = set(), set()
         self.peer.race = self.race
 
     def race(self, moment):
+        self.note_stranded()
         is_far_ahead = self.peer.sent > self.done + self.held + 8
         if is_far_ahead or self.random.random() > (self.rate / 5 if moment == "frame" else self.rate):
             return 0
@@ -49,10 +51,10 @@ class Program:
         if self.peer.sent < expected:
             self.peer.send()
         self.peer.core.now += 3600  # Every fetch from an idle consumer is due.
-        has_delivered = self.consumers[-1].delivered_count > 0
         delivery = self.peer.run(self.consumers[-1].receive(None, wait=self.random.random() < 0.7))
         assert delivery is not None
-        if has_delivered and self.is_stranded_behind_a_backlog(expected):
+        self.note_stranded()
+        if int(delivery.context.body) != expected and expected in self.may_be_late:
             self.receive_rest(delivery)
             raise GuaranteeEnds
         assert int(delivery.context.body) == expected
@@ -61,10 +63,15 @@ class Program:
         if self.peer.sent == expected:
             self.direct = 0
 
-    def is_stranded_behind_a_backlog(self, number):
-        """Return whether an idle consumer has the message, and the reader has more others than its prefetch allows."""
-        stranded = [entry.number for entries in self.peer.stranded.values() for entry in entries]
-        return number in stranded and len(self.consumers[-1].buffer) >= self.prefetch > 0
+    def leave(self):
+        """Note whether the consumer that the program stops reading has nothing to release."""
+        if not self.consumers[-1].buffer:
+            self.left_empty.add(self.consumers[-1].link.name)
+
+    def note_stranded(self):
+        for link, entries in self.peer.stranded.items():
+            if link.name in self.left_empty:
+                self.may_be_late.update(entry.number for entry in entries)
 
     def receive_rest(self, delivery):
         self.peer.race, numbers = lambda moment: 0, []
@@ -88,15 +95,19 @@ class Program:
 
     def reopen(self):
         if len(self.consumers) == 1:
+            self.leave()
             self.peer.run(self.consumers.pop().close())
             self.consumers.append(self.peer.consumer(self.session, self.prefetch))
 
     def switch(self):
         if len(self.consumers) == 2:
+            self.leave()
             self.peer.run(self.consumers.pop().close())
+            self.left_empty.discard(self.consumers[0].link.name)
         else:
             self.receive()
             self.commit()
+            self.leave()
             self.consumers.append(self.peer.consumer(self.session, self.prefetch))
 
     def run(self):

@@ -100,7 +100,7 @@ async def move_with_siblings(case):
 
 @program()
 async def move_beside_idle_consumer(case):
-    """The first consumer has nothing to release, so on Artemis the second browses, reads ahead and reattaches."""
+    """The first consumer has nothing to release, so on Artemis a poll of the second fetches from it."""
 
     async def move_all(consumer):
         while not case.ledger.is_done():
@@ -110,6 +110,7 @@ async def move_beside_idle_consumer(case):
     session, first, producer = await _open_links(case)
     await move_all(first)
     second = await call(session.create_consumer(case.source))
+    case.expect(await call(second.receive(0)) is None, "a committed message came back")
     await case.seed(2)
     await move_all(second)
     await case.close_consumers(first, second)

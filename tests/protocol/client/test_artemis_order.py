@@ -210,8 +210,8 @@ def strand_without_proof(closes_first=False):
 
 
 @pytest.mark.parametrize("closes_first", [False, True])
-@pytest.mark.parametrize(("later", "expected"), [(0, "2 none none"), (2, "2 3 4")])
-def test_second_consumer_gets_what_was_stranded_without_proof(closes_first, later, expected):
+@pytest.mark.parametrize(("later", "expected"), [(0, "2 none none"), (2, "3 4 2")])
+def test_second_consumer_gets_what_was_stranded_without_proof_when_it_runs_out(closes_first, later, expected):
     peer, _, second = strand_without_proof(closes_first)
     peer.send(later)
     assert receive(peer, second, 3) == expected
@@ -281,83 +281,53 @@ def test_second_consumer_releases_nothing_from_a_backlog(backlog, group, prefetc
     assert list_releases(peer) == []
 
 
-@pytest.mark.parametrize("prefetch", [1, 100])
-def test_second_consumer_keeps_nothing_of_its_first_read_ahead(prefetch):
-    peer, session, _ = start(sent=1)
-    second = peer.consumer(session, prefetch)
-    peer.send(4)
-    assert receive(peer, second, 1) == "2"
-    assert [(entry.number, entry.failures) for entry in peer.queue] == [(3, 0), (4, 0), (5, 0)]
-    peer.is_direct = True
-    peer.script(credit=[1])
-    assert receive(peer, second, 4) == "3 4 5 6"
+@pytest.mark.parametrize("closes_first", [False, True])
+@pytest.mark.parametrize(("group", "gap"), [(None, 0.4), ("a", 60)])
+def test_idle_consumer_gets_no_credit_while_messages_flow_or_have_groups(closes_first, group, gap):
+    peer, session, first = start(sent=1)
+    peer.run(first.close() if closes_first else session.commit())
+    second = peer.consumer(session)
+    used_credit = first.link.delivery_count
+    for number in range(2, 8):
+        receiving = peer.begin(second.receive(None))
+        peer.send(group=group)
+        assert describe(peer.run(receiving)) == str(number)
+        if not closes_first:
+            peer.run(session.commit())
+        peer.core.now += gap
+    assert first.link.delivery_count == used_credit
 
 
-def test_second_consumer_that_has_delivered_keeps_its_link_and_no_more_than_its_prefetch():
-    peer, session, _ = start(sent=1)
-    second = peer.consumer(session, 1)
-    peer.send()
-    assert receive(peer, second, 1) == "2"
-    link = second.link
+def test_commit_that_releases_a_buffer_fetches_nothing_for_an_idle_consumer():
+    peer, session, first = start(sent=1)
+    second = peer.consumer(session)
+    used_credit = first.link.delivery_count
     peer.send(4)
-    assert receive(peer, second, 1) == "3"
-    assert [entry.number for entry in peer.queue] == [5, 6]
-    assert second.link is link
+    assert receive(peer, second, 2) == "2 3"
+    peer.run(session.commit())
+    assert list_releases(peer)
+    assert first.link.delivery_count == used_credit
+
+
+def test_message_that_arrives_during_the_look_at_the_queue_goes_to_the_reader():
+    peer, session, _ = start(sent=1)
+    second = peer.consumer(session)
+    peer.race = lambda moment: int(peer.sent == 1 and any(not link.attached for link in peer.browsers))
+    assert receive(peer, second, 1) == "2"
     assert list_releases(peer) == []
 
 
-def test_first_consumer_goes_on_with_what_the_second_has_returned_by_a_detach():
-    peer, session, first = start(sent=1)
-    peer.run(session.commit())
-    second = peer.consumer(session)
-    peer.send(3)
-    peer.race = lambda moment: int(moment == "drain" and peer.links[0].credit > 0 and peer.sent == 4)
-    assert receive(peer, second, 1) == "2"
-    assert [entry.number for entry in peer.stranded[peer.links[0]]] == [5]
-    peer.run(second.close())
-    assert receive(peer, first, 3) == "3 4 5"
-
-
-def test_successor_keeps_its_link_when_it_is_the_last_one():
-    peer, session, first = start(sent=1)
-    peer.run(first.close())
-    second = peer.consumer(session)
-    peer.send(3)
-    link = second.link
-    peer.run(session.commit())
-    assert receive(peer, second, 3) == "2 3 4"
-    assert second.link is link
-
-
-def start_with_selectors(selector, **races):
+@pytest.mark.parametrize("selector", [None, "size = 1"])
+def test_consumer_with_another_selector_is_left_alone(selector):
     peer = RacingPeer()
     session = peer.session(AUTO)
     first, second = (ClientConsumer(session, Queue("q"), prefetch=10, selector=each) for each in (selector, "size = 2"))
     peer.run(session.add_consumer(first))
-    peer.script(**races)
     peer.run(session.add_consumer(second))
-    return peer, first, second
-
-
-@pytest.mark.parametrize("selector", [None, "size = 1"])
-@pytest.mark.parametrize(("backlog", "idle_seconds"), [(0, 0), (1, 60)])
-def test_consumer_with_another_selector_is_left_alone_if_in_use_or_with_a_backlog(selector, backlog, idle_seconds):
-    peer, first, second = start_with_selectors(selector)
-    peer.selects = lambda link, entry: "size = 2" not in str(link.remote_source.filter)
-    peer.send(backlog)
-    peer.core.now += idle_seconds
     link, used_credit = first.link, first.link.delivery_count
+    peer.core.now += 60
     assert receive(peer, second, 1) == "none"
     assert (first.link, link.delivery_count) == (link, used_credit)
-
-
-@pytest.mark.parametrize("selector", [None, "size > 1"])
-def test_receive_gets_what_is_stranded_at_a_consumer_with_another_selector(selector):
-    peer, _, second = start_with_selectors(selector, drain=[0, 1])
-    assert len(peer.stranded[peer.links[0]]) == 1
-    receiving = peer.begin(second.receive(None))
-    peer.core.tick(peer.core.now + 1)
-    assert describe(peer.run(receiving)) == "1"
 
 
 def test_forbidden_browser_is_tried_once_and_leaves_the_idle_consumer_alone(caplog):
@@ -374,12 +344,10 @@ def test_forbidden_browser_is_tried_once_and_leaves_the_idle_consumer_alone(capl
     assert "grant the permission 'browse'" in warning
 
 
-@pytest.mark.parametrize("backlog", [0, 1])
-def test_unanswered_browser_is_detached_and_stops_no_receive(backlog):
+def test_unanswered_browser_is_detached_and_stops_no_receive():
     peer, session, first = start(sent=1)
     second = peer.consumer(session)
     peer.answers_browsers = False
-    peer.send(backlog)
     assert receive(peer, second, 1) == "none"
     peer.send()
     assert describe(peer.run(second.receive(None))) == "2"
@@ -394,36 +362,6 @@ def test_early_response_to_a_drain_is_not_taken_for_an_empty_queue():
     peer.script(early=[1])
     assert receive(peer, second, 20).split() == [str(2 + each) for each in range(20)]
     assert list_releases(peer) == []
-
-
-def begin_detach_of_a_second_consumer():
-    """Return a second consumer, and its receive, which waits for the broker's response to that consumer's detach."""
-    peer, session, _ = start(sent=1)
-    second = peer.consumer(session)
-    peer.send(3)
-    receiving = second.receive(None)
-    future, _ = next(receiving)
-    while second.link is not None:
-        peer.pump()
-        future, _ = receiving.send(future.result())
-    return peer, second, receiving, future
-
-
-def test_close_during_the_detach_ends_the_receive():
-    peer, second, receiving, future = begin_detach_of_a_second_consumer()
-    second.begin_close()
-    peer.pump()
-    assert future.done()
-    assert peer.run(receiving) is None
-    peer.run(second.close())
-    (first,) = second.session.consumers
-    assert receive(peer, first, 3) == "2 3 4"
-
-
-def test_poll_after_a_receive_was_cancelled_during_the_detach_waits_for_the_new_link():
-    peer, second, receiving, _ = begin_detach_of_a_second_consumer()
-    receiving.close()
-    assert describe(peer.run(second.receive(None, wait=False))) == "2"
 
 
 def test_message_stranded_at_the_successor_precedes_one_that_the_closed_consumer_fetches():

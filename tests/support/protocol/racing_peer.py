@@ -42,8 +42,6 @@ class RacingPeer(Peer):
         self.is_direct = True
         self.requeues = lambda entry: True
         """False means that a returned message has expired, is delayed, or goes to another consumer."""
-        self.selects = lambda link, entry: True
-        """Stands in for the links' selectors."""
         self.browsers, self.answers_browsers = [], True
         self._unanswered = set()
         super().__init__(profile="artemis", **options)
@@ -66,7 +64,6 @@ class RacingPeer(Peer):
         for entry in self._create(count, **fields):
             self.is_direct |= not self.queue
             ready = [link for link in self.links if self._has_credit(link) and not self.stranded[link]]
-            ready = [link for link in ready if self.selects(link, entry)]
             if self.is_direct and ready:
                 self._transfer(ready[0], entry)
             else:
@@ -112,20 +109,14 @@ class RacingPeer(Peer):
         elif event[0] == events.FLOWED and event[1] in self.links:
             self._on_flow(event[1])
         elif event[0] == events.FLOWED and event[1] in self.browsers and self.answers_browsers:
-            self._browse(event[1])
+            for entry in self.queue[: event[1].credit]:
+                event[1].send(entry.encode(), settled=True)
+            event[1].drained()
 
     def _attached(self, link):
         super()._attached(link)
         if link.is_sender and link.remote_source.distribution_mode == "copy":
             self.browsers.append(self.links.pop())
-
-    def _list_selected(self, link, count):
-        return [entry for entry in self.queue if self.selects(link, entry)][:count]
-
-    def _browse(self, link):
-        for entry in self._list_selected(link, link.credit):
-            link.send(entry.encode(), settled=True)
-        link.drained()
 
     def _settle(self, entry, state):
         if isinstance(state, TransactionalState):
@@ -159,11 +150,9 @@ class RacingPeer(Peer):
             return
         self._insert(self._create(0 if early else min(self.race("drain"), link.credit)))
         count = min(early or link.credit, link.credit)
-        self.stranded[link] = self._list_selected(link, count)
-        self.queue = [entry for entry in self.queue if entry not in self.stranded[link]]
+        self.stranded[link], self.queue = self.queue[:count], self.queue[count:]
         link.drained()
 
     def _serve(self, link):
-        for entry in self._list_selected(link, link.credit) if self._has_credit(link) else ():
-            self.queue.remove(entry)
-            self._transfer(link, entry)
+        while self.queue and self._has_credit(link):
+            self._transfer(link, self.queue.pop(0))
