@@ -2,7 +2,6 @@
 
 import os
 import uuid
-from collections import Counter
 from queue import SimpleQueue
 
 import pytest
@@ -36,7 +35,7 @@ class Rounds:
 
     def __init__(self, api, session, source, prefetch):
         self.api, self.session, self.source, self.prefetch = api, session, source, prefetch
-        self.faults, self.late = Counter(), 0
+        self.faults, self.late = [], 0
 
     def leave(self):
         """Note whether the first consumer has nothing to release. A message can then be late, but never stuck."""
@@ -55,7 +54,7 @@ class Rounds:
         for _ in range(count):
             message = await (consumer or self.consumer).receive(STUCK_SECONDS)
             if message is None:
-                self.faults["stuck"] += 1
+                self.faults.append(f"stuck after {[each.body for each in self.received]}")
                 await self.session.commit()  # This detaches a closed consumer.
                 message = await self.consumer.receive(STUCK_SECONDS)
             self.received.append(message)
@@ -126,10 +125,11 @@ class Rounds:
             if self.may_be_late and [message.body for message in self.received] != bodies:
                 self.late += 1
                 self.received.sort(key=lambda message: int(message.body))
-            if [message.body for message in self.received] != bodies[:failed] + bodies:
-                self.faults["reordered"] += 1
-            elif [message.delivery_count for message in self.received[failed:]] != [2] * failed + [1] * (5 - failed):
-                self.faults["miscounted"] += 1
+            seen = [(message.body, message.delivery_count) for message in self.received]
+            if [body for body, _ in seen] != bodies[:failed] + bodies:
+                self.faults.append(f"reordered: {seen}")
+            elif [count for _, count in seen[failed:]] != [2] * failed + [1] * (5 - failed):
+                self.faults.append(f"miscounted: {seen}")
 
 
 FAILED = {"rollback": 3, "recover": 3, "listener": 1}
@@ -151,7 +151,7 @@ async def test_no_message_is_reordered_stuck_or_miscounted(api, server, way, set
         await rounds.run(way, sender)
     await connection.close()
     print(f"{way}, {setup}: a late message in {rounds.late} of {ROUNDS} rounds")
-    assert dict(rounds.faults) == {}
+    assert not rounds.faults, "\n".join(rounds.faults)
 
 
 def receive_bodies(consumer, count):
