@@ -128,6 +128,7 @@ def test_held_claim_is_recognised_if_the_client_gives_up_first(database_server, 
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(2400)  # This runs more than 200 tests.
 def test_django(database_server):
     run_django_cases(database_server.new_url())
 

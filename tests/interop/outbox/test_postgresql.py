@@ -222,6 +222,7 @@ def test_django_quickly(postgres):
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(2400)  # This runs more than 200 tests.
 def test_django(postgres):
     run_django_cases(postgres.new_url())
 
