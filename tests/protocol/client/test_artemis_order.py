@@ -60,6 +60,14 @@ def test_direct_delivery_is_released_by_a_consumer_without_prefetch():
     assert receive(peer, consumer, 2) == "2 none"
 
 
+@pytest.mark.parametrize(("passing", "expected"), [(2, "1* 2 3 none none"), (3, "2 1* 3 4 none")])
+def test_search_past_direct_deliveries_is_bounded_and_loses_nothing(passing, expected):
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.run(session.recover())
+    peer.script(credit=[1] * passing)
+    assert receive(peer, consumer, 5) == expected
+
+
 def test_consumer_without_prefetch_tests_for_a_redelivery_delay_once():
     peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
     peer.run(session.recover())
