@@ -728,7 +728,7 @@ class ClientConnection:
             self.sessions.pop(session, None)
             session.closed = True
             # A begin and an end that reach Artemis together corrupt its state of the whole connection.
-            session.begun.add_done_callback(lambda _: session.engine_session.end())
+            session.engine_session.end_after_begin()
             if controller is not None and isinstance(error, JMSError) and error.scope == "session":
                 # Some brokers refuse the control link by ending the session.
                 raise no_coordinator_error(error, self.behind_router) from None

@@ -22,7 +22,7 @@ from jmsish.client.attachment import LinkAttachment
 from jmsish.client.discards import Discard
 from jmsish.client.drain import LinkDrain
 from jmsish.client.errors import copy_error
-from jmsish.client.link_state import LinkOwner
+from jmsish.client.link_state import RESTORING, LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
 from jmsish.client.redelivery import Requeue, is_taken_back, priority_of, with_delivery_count
@@ -889,10 +889,12 @@ class ClientConsumer(LinkOwner):
 
     def abandon(self) -> None:
         """Detach at once, without a drain. The broker requeues whatever is unsettled."""
+        # A restore waits for the broker's response, and so does the next consumer of a subscription.
+        is_awaited = self.state is RESTORING or self.subscription is not None
         self.begin_close()
         self._start_closing()
         self.session.remove_consumer(self)
-        self.detach()
+        self.detach(is_awaited=is_awaited)
 
     def detach_if_unused(self) -> None:
         """Detach a closed consumer, unless a drain, an unsettled delivery or a transaction still needs its link."""
@@ -901,10 +903,11 @@ class ClientConsumer(LinkOwner):
         if self.drain.future is None and not self.unsettled and not self.in_transaction:
             self.detach()
 
-    def detach(self) -> None:
+    def detach(self, *, is_awaited: bool = True) -> None:
         subscriptions = self.session.connection.subscriptions
         if self.link is not None and self.link.attached:
-            self.link.detach(closed=not self.is_durable)  # Closing the link would delete a durable subscription.
+            # Closing the link would delete a durable subscription.
+            self._detach_link(self.link, closed=not self.is_durable, is_awaited=is_awaited)
             if self.in_transaction:  # Only a new consumer of the same subscription forces this.
                 text = f"{self.subscription} was reopened before its messages were committed: commit first"
                 self._prevent_partial_commit(JMSError(text, scope="transaction"))

@@ -191,6 +191,10 @@ class LinkOwner(ABC):
     def _closed_error(self) -> JMSError:
         return IllegalStateError(f"the {'session' if self.session.closed else self.label} was closed")
 
+    def _detach_link(self, link: Link, *, closed: bool, is_awaited: bool) -> None:
+        """Detach. If nothing waits for the response, the frame goes at once, so that no later request overtakes it."""
+        link.detach(closed=closed, pipelined=not is_awaited or self.session.connection.vendor.answers_pipelined_close)
+
     def _wait_detached(self) -> Procedure[None]:
         """Wait for the response to our detach, if one is due."""
         if self.link is not None and not self.link.attached:

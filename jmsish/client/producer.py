@@ -498,7 +498,7 @@ class ClientProducer(LinkOwner):
         link = self.link = self._current_link
         self._resend_link = None
         if link is not None:
-            link.detach(closed=True)
+            self._detach_link(link, closed=True, is_awaited=self.closed)
             text = f"{self.label} was closed with {len(link.unsent)} unsent message(s)"
             if not link.unsent:
                 text = f"{self.label} was closed before the broker had confirmed the message"

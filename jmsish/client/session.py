@@ -827,7 +827,10 @@ class ClientSession:
             self._fail_sends(wrap_error(ConnectionLostError, str(error), error, "session"))
             raise
         finally:
-            self.engine_session.end()
+            if self.connection.vendor.answers_pipelined_close:
+                self.engine_session.end()
+            else:
+                self.engine_session.end_after_begin()
             self._end_links()
             if self.engine_session.engine.output_closed:
                 self._end()  # The connection is lost, so no response will arrive.

@@ -800,6 +800,9 @@ class Engine(Endpoint):
         if not session.local_closed:
             self.backend.on_begin(session, begin)
             self.report((BEGUN, session))
+        elif session.defers_end and not self.output_closed:
+            self.backend.on_begin(session, begin)
+            session.write_end(None)
 
     def _session_for(self, begin: Begin) -> EngineSession:
         if begin.remote_channel is None:

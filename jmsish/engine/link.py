@@ -80,6 +80,7 @@ class Link(Endpoint):
         "credit",
         "remote_credit",
         "current",
+        "deferred_detach",
         "desired_capabilities",
         "discarded",
         "discarding",
@@ -151,6 +152,7 @@ class Link(Endpoint):
         self.overtakes_dispositions = False
         # Why the engine detached the link. If our attach is still to be sent, the detach follows it.
         self.error: AmqpError | None = None
+        self.deferred_detach: tuple[bool, AmqpError | None] | None = None  # To be written after the peer's attach.
         # Sender: `held` deliveries were queued when the peer revoked their credit, and wait for new credit. `unsent`
         # ones were abandoned when the link closed.
         self.queued = 0
@@ -342,20 +344,28 @@ class Link(Endpoint):
         if not self.is_sender:
             self.session.engine.fast_links.pop(self.fast_key, None)
 
-    def detach(self, *, closed: bool = True, error: AmqpError | None = None) -> None:
-        """Send the detach frame, unless already detached. Queued deliveries move to ``unsent``."""
+    def detach(self, *, closed: bool = True, error: AmqpError | None = None, pipelined: bool = True) -> None:
+        """Send the detach frame, unless already detached. Queued deliveries move to ``unsent``.
+
+        Without ``pipelined``, the link still closes at once, but the frame is not written before the peer's attach.
+        """
+        if not pipelined and self.state == endpoint.OPEN_SENT:
+            self.deferred_detach = (closed, error)
         if self.allows(LOCAL_CLOSE):
             self._close_local(closed, error)
         elif self.allows(LOCAL_OPEN) and self.state != endpoint.UNMAPPED and not self.session.output_closed:
             self.refuse(error)
 
     def _close_local(self, closed: bool, error: AmqpError | None) -> None:
-        silent = self.session.output_closed
         self.advance(LOCAL_CLOSE)
         self.stop_writing()
         self.discarding = True
         self.session.link_closed(self)
-        if not silent:
+        if self.deferred_detach is None:
+            self.write_detach(closed, error)
+
+    def write_detach(self, closed: bool, error: AmqpError | None) -> None:
+        if not self.session.output_closed:
             engine = self.session.engine
             self.session.flush_dispositions()
             engine.out_size += engine.backend.write_detach(self, closed, engine.truncate_error(error))

@@ -62,7 +62,7 @@ from jmsish.codec.termini import Terminus
 from jmsish.engine.delivery import UNSENT, Delivery
 from jmsish.engine.dispositions import PendingDisposition, find_range
 from jmsish.engine.endpoint import ENDED as ENDED_STATE
-from jmsish.engine.endpoint import LOCAL_CLOSE, LOCAL_OPEN, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
+from jmsish.engine.endpoint import LOCAL_CLOSE, LOCAL_OPEN, OPEN_SENT, REMOTE_CLOSE, REMOTE_OPEN, Endpoint
 from jmsish.engine.events import ATTACHED, DETACHED, DISPOSED, ENDED, FLOWED, MISSED, SENT
 from jmsish.engine.link import Link, LinkError
 from jmsish.engine.transfers import OutgoingTransfer
@@ -125,6 +125,7 @@ class EngineSession(Endpoint):
         "batch_state",
         "channel",
         "context",
+        "defers_end",
         "discarding",
         "engine",
         "error",
@@ -170,6 +171,7 @@ class EngineSession(Endpoint):
         self.writing_stopped = False
         self.discarding = False  # Input is ignored after a protocol error.
         self.error: AmqpError | None = None
+        self.defers_end = False  # The end frame is to be written after the peer's begin.
         self.incoming_window = engine.incoming_window
         self.incoming_left = self.incoming_window
         self.incoming_end = self.incoming_window
@@ -290,9 +292,18 @@ class EngineSession(Endpoint):
             self._close_local(error)
         self.stop_writing()
 
-    def _close_local(self, error: AmqpError | None) -> None:
+    def end_after_begin(self) -> None:
+        """End the session at once, but do not write the frame before the peer's begin has arrived."""
+        self.defers_end |= self.state == OPEN_SENT
+        self.end()
+
+    def write_end(self, error: AmqpError | None) -> None:
         self.flush_dispositions()
         self.engine.out_size += self.engine.backend.write_end(self, self.engine.truncate_error(error))
+
+    def _close_local(self, error: AmqpError | None) -> None:
+        if not self.defers_end:
+            self.write_end(error)
         self.stop_writing()
         self.advance(LOCAL_CLOSE)
         self.engine.session_closed(self)
@@ -658,6 +669,8 @@ class EngineSession(Endpoint):
         if not link.local_closed:
             link.enable_fast_path()
             self.engine.report((ATTACHED, link))
+        elif link.deferred_detach is not None:
+            link.write_detach(*link.deferred_detach)
 
     def _create_link(self, attach: Attach) -> Link:
         names = self.engine.link_names

@@ -43,6 +43,7 @@ VENDOR = Vendor(
     order_keeper=ArtemisOrder,
     on_tick=_wake_for_idle_consumers,
     queue_admin=ArtemisAdmin,
+    answers_pipelined_close=False,
     limits_deliveries=True,
     max_counted_bytes=102_400,
     stalls_on_groups=True,

@@ -5,6 +5,7 @@ import pytest
 import jmsish
 from jmsish import AcknowledgeMode
 from jmsish.client import links
+from jmsish.client.consumer import ClientConsumer
 from jmsish.client.redelivery import with_delivery_count
 from jmsish.client.vendors.rabbitmq.virtual_hosts import offers_rabbitmq_mechanisms
 from jmsish.codec import encode, encode_described
@@ -268,8 +269,9 @@ def test_session_that_has_timed_out_ends_only_after_the_late_answer(mode):
     creating = peer.begin(peer.core.create_session(mode))
     with pytest.raises(jmsish.OperationTimeoutError):
         creating.throw(jmsish.OperationTimeoutError("no answer"))
-    (session,) = peer.core.engine.sessions.values()
-    assert not session.local_closed
+    peer.engine.receive(peer.core.take_output())
+    (session,) = peer.engine.remote_sessions.values()
+    assert not session.remote_closed
     assert peer.take_log()[-1] == "end"
     assert peer.core.engine.sessions == {}
 
@@ -285,3 +287,16 @@ def test_classic_is_reminded_of_credit_that_follows_an_unanswered_drain(polls_fi
     peer.take_log()
     peer.core.tick(peer.core.now + 1)
     assert peer.take_log() == repeated
+
+
+@pytest.mark.parametrize("profile", ["artemis", "unknown"])
+def test_consumer_that_has_timed_out_detaches_before_the_next_one_attaches(profile):
+    """Otherwise a queue that allows one consumer would refuse the second attempt."""
+    peer = Peer(profile=profile)
+    session = peer.session(AcknowledgeMode.AUTO)
+    peer.take_log()
+    creating = peer.begin(session.add_consumer(ClientConsumer(session, jmsish.Queue("orders"), prefetch=0)))
+    with pytest.raises(jmsish.OperationTimeoutError):
+        creating.throw(jmsish.OperationTimeoutError("no answer"))
+    peer.consumer(session, prefetch=0)
+    assert [line.split()[0] for line in peer.take_log()] == ["attach", "detach", "attach"]

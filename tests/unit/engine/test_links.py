@@ -307,6 +307,45 @@ def test_pipelined_attach_and_detach_are_answered() -> None:
     assert not attached[1].session.links
 
 
+@pytest.mark.parametrize("closed", [False, True])
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_detach_that_is_not_pipelined_follows_the_peers_attach(closed: bool, is_refused: bool) -> None:
+    pair = Pair().open()
+    session, _ = pair.begin()
+    link = session.receiver("l", source=SOURCE, target=TARGET)
+    link.detach(closed=closed, pipelined=False)
+    assert not link.attached
+    pair.pump()
+    [(_, other)] = expect(pair.server, events.ATTACHED)
+    if is_refused:
+        other.refuse(None)
+    else:
+        other.attach()
+    pair.pump()
+    assert expect(pair.server, events.DETACHED) == [(events.DETACHED, other, closed, None)]
+    other.detach(closed=closed)
+    pair.pump()
+    expect(pair.client, events.DETACHED)
+    assert not session.links
+
+
+def test_end_replaces_a_detach_that_waits_for_the_peers_attach() -> None:
+    pair = Pair().open()
+    session = pair.client.begin()
+    session.receiver("l", source=SOURCE, target=TARGET).detach(pipelined=False)
+    session.end_after_begin()
+    pair.pump()
+    (_, other_session), (_, other_link) = expect(pair.server, events.BEGUN, events.ATTACHED)
+    other_session.accept_begin()
+    other_link.attach()
+    pair.pump()
+    expect(pair.server, events.ENDED)
+    other_session.end()
+    pair.pump()
+    expect(pair.client, events.ENDED)
+    assert not pair.client.sessions
+
+
 def test_invalid_operations_raise() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
