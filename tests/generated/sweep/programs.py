@@ -110,7 +110,9 @@ async def move_beside_idle_consumer(case):
     session, first, producer = await _open_links(case)
     await move_all(first)
     second = await call(session.create_consumer(case.source))
-    case.expect(await call(second.receive(0)) is None, "a committed message came back")
+    if (message := await call(second.receive(0))) is not None:  # A commit in doubt may have been rolled back.
+        case.expect(CONFIRMED not in case.ledger.sends.values(), "a committed message came back")
+        await case.commit(session, [await case.forward(producer, message)])
     await case.seed(2)
     await move_all(second)
     await case.close_consumers(first, second)
