@@ -102,7 +102,7 @@ def message_from(
         MessageFormatError: The message type cannot be determined.
     """
     try:
-        code = jms_annotations(source).type_code
+        code = (source.prefix.jms_annotations or jms_annotations(source)).type_code  # Usually saves the call.
         cls = _infer_class(source) if code is None else _CLASSES[code]
         if source.text is None and cls is TextMessage and source.body_section() == DATA:
             encoding = source.property(CONTENT_ENCODING)
