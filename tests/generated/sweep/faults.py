@@ -23,6 +23,7 @@ KINDS = {
 _PAUSES = {"stall": 1.2, "slow": 0.95}  # As multiples of the calls' timeout.
 _HALF_OPEN_SECONDS = 0.15
 _DISCHARGE = b"\x00\x53\x77\x00\x53\x32"  # The descriptors of an amqp-value section, and of its content.
+_ACCEPTED, _TRANSACTIONAL_STATE = 0x24, 0x34
 _PERFORMATIVES = dict(enumerate("open begin attach flow transfer disposition detach end close".split(), 0x10))
 
 _log = logging.getLogger("sweep")
@@ -72,6 +73,14 @@ def _is_commit(transfer):
     return is_discharge and not any(decode(fields, 0)[0][1:])  # The second field is `fail`.
 
 
+def _count_accepted_sends(disposition):
+    is_receiver, first, last, _, state, *_ = (*decode(disposition, 11)[0], None, None, None)
+    if not is_receiver or state is None or state.descriptor != _TRANSACTIONAL_STATE:
+        return 0
+    is_accepted = any(outcome is not None and outcome.descriptor == _ACCEPTED for outcome in state.value[1:])
+    return (last or first) - first + 1 if is_accepted else 0
+
+
 class Proxy:
     """Applies a *plan*, which has one fault for each successive connection. `accept` is its protocol factory."""
 
@@ -82,6 +91,8 @@ class Proxy:
         self.connections = []
         self.fired = []
         self.commits = 0
+        self.accepted_sends = 0
+        """How many sends in transactions the broker has accepted."""
         self.stays_down = False
         """Whether to refuse new connections."""
 
@@ -180,6 +191,8 @@ class ProxiedConnection:
                 self._track_link(name, frame)
             if direction == UP and name == "transfer" and _is_commit(frame):
                 self._proxy.commits += 1
+            if direction == DOWN and name == "disposition":
+                self._proxy.accepted_sends += _count_accepted_sends(frame)
             frames.append(frame)
         sink.write(frames)
 

@@ -148,7 +148,11 @@ async def move_with_refused_send(case):
     anonymous = await call(session.create_producer())
     key = await case.forward(producer, await case.receive(consumer))
     await call(anonymous.send("x" * 100, destination=full))
-    case.expect(await case.commit(session, []) != CONFIRMED, "a commit succeeded after a refused send", key)
+    outcome = await case.commit(session, [])
+    if not case.is_bundled and case.proxy.accepted_sends == 2:  # On rare occasions, Classic finds room again.
+        case.ledger.record_transaction([key], outcome)
+        return
+    case.expect(outcome != CONFIRMED, "a commit succeeded after a refused send", key)
     case.expect(case.is_bundled or not case.proxy.commits, "the client asked to commit after a refused send")
     await case.commit(session, [await case.forward(producer, await case.receive(consumer))])
 
