@@ -727,8 +727,7 @@ class ClientConnection:
         except BaseException as error:
             self.sessions.pop(session, None)
             session.closed = True
-            # A begin and an end that reach Artemis together corrupt its state of the whole connection.
-            session.engine_session.end_after_begin()
+            session.send_end()
             if controller is not None and isinstance(error, JMSError) and error.scope == "session":
                 # Some brokers refuse the control link by ending the session.
                 raise no_coordinator_error(error, self.behind_router) from None

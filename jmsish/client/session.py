@@ -827,14 +827,18 @@ class ClientSession:
             self._fail_sends(wrap_error(ConnectionLostError, str(error), error, "session"))
             raise
         finally:
-            if self.connection.vendor.answers_pipelined_close:
-                self.engine_session.end()
-            else:
-                self.engine_session.end_after_begin()
+            self.send_end()
             self._end_links()
             if self.engine_session.engine.output_closed:
                 self._end()  # The connection is lost, so no response will arrive.
         yield self.ended, self.connection.close_deadline()
+
+    def send_end(self) -> None:
+        """End the AMQP session: at once if possible, so that it does not count against a later one."""
+        if self.connection.vendor.answers_pipelined_close:
+            self.engine_session.end()
+        else:  # A begin and an end that reach Artemis together corrupt its state of the whole connection.
+            self.engine_session.end_after_begin()
 
     def _awaits_outcomes(self) -> bool:
         """Return whether a close must wait for sends. It outlasts a cut, but does not wait for a broker to return."""

@@ -264,15 +264,15 @@ def test_rabbitmq_4_gets_no_topic_capability(profile, expected):
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.TRANSACTED])
-def test_session_that_has_timed_out_ends_only_after_the_late_answer(mode):
-    peer = Peer(profile="artemis")
+@pytest.mark.parametrize("profile", ["artemis", "unknown"])
+def test_session_that_has_timed_out_waits_for_the_late_answer_only_on_artemis(mode, profile):
+    peer = Peer(profile=profile)
     creating = peer.begin(peer.core.create_session(mode))
     with pytest.raises(jmsish.OperationTimeoutError):
         creating.throw(jmsish.OperationTimeoutError("no answer"))
     peer.engine.receive(peer.core.take_output())
-    (session,) = peer.engine.remote_sessions.values()
-    assert not session.remote_closed
-    assert peer.take_log()[-1] == "end"
+    assert len(peer.engine.remote_sessions) == (profile == "artemis")
+    assert ("end" in peer.take_log()) == (profile == "artemis")
     assert peer.core.engine.sessions == {}
 
 
