@@ -244,6 +244,7 @@ class ArtemisOrder(OrderKeeper):
             # A consumer without prefetch may keep only what it has asked for.
             if not consumer.prefetch and len(buffer) > requested and buffer[-1].complete:
                 first = buffer.popleft()
+                awaited.remove(first.payload)  # `put_back` records it again.
                 self._session.deliveries.return_to_broker([consumer])
                 consumer.put_back(first)
                 if is_given_up:

@@ -60,6 +60,17 @@ def test_direct_delivery_is_released_by_a_consumer_without_prefetch():
     assert receive(peer, consumer, 2) == "2 none"
 
 
+def test_message_found_by_a_look_ahead_is_not_searched_for_again():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.run(session.recover())
+    peer.script(credit=[1])
+    assert receive(peer, consumer, 1) == "1*"
+    peer.take_log()
+    peer.send(3)
+    assert receive(peer, consumer, 4) == "2 3 4 5"
+    assert list_releases(peer) == []
+
+
 @pytest.mark.parametrize(("passing", "expected"), [(2, "1* 2 3 none none"), (3, "2 1* 3 4 none")])
 def test_search_past_direct_deliveries_is_bounded_and_loses_nothing(passing, expected):
     peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
