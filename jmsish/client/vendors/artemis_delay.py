@@ -30,6 +30,9 @@ class DelayEvidence:
     def must_test(self, consumer: ClientConsumer) -> bool:
         return not (consumer.prefetch or consumer.closing or consumer in self._undelayed or consumer in self._missed)
 
+    def may_delay(self, consumer: ClientConsumer) -> bool:
+        return consumer not in self._undelayed
+
     def allows_look_ahead(self, consumer: ClientConsumer, max_stranded: int) -> bool:
         if consumer in self._found_empty:
             return False

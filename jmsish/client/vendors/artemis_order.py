@@ -42,6 +42,8 @@ _UNCOUNTED_BYTES = 90_000
 """A little less than the size above which Artemis sends no delivery count."""
 _MIN_DIRECT, _MAX_DIRECT = 2, 64
 """How many direct deliveries in a row are allowed for. Each needs credit, so the number grows with the prefetch."""
+_DIRECT_WITHOUT_PREFETCH = 7
+"""The same without prefetch, where each of the first fetches has so little credit that a new message can use it up."""
 _MAX_PASSES = 4
 """How often a requeue fetches from an idle consumer, if each fetch may have stranded another message."""
 
@@ -230,7 +232,8 @@ class ArtemisOrder(OrderKeeper):
             # Nothing can follow a streamed message until it has been read.
             return consumer.closing or not buffer or not buffer[-1].complete or _move_next_to_front(consumer, awaited)
 
-        requested, limit = len(buffer) + link.credit, _search_limit(consumer, awaited)
+        requested = len(buffer) + link.credit
+        limit = _search_limit(consumer, awaited, may_delay=self._delay.may_delay(consumer))
         with withhold_credit(consumer):
             try:
                 yield from fetch_until(consumer, is_found, limit, deadlines)
@@ -272,9 +275,13 @@ class ArtemisOrder(OrderKeeper):
             consumer.replenish()
 
 
-def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages) -> int:
+def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages, *, may_delay: bool = False) -> int:
     """Return the number of arrivals among which an awaited message must be, if the queue has one."""
-    return awaited.max_stranded + min(_MIN_DIRECT + consumer.prefetch, _MAX_DIRECT) + 1
+    if consumer.prefetch:
+        direct = min(_MIN_DIRECT + consumer.prefetch, _MAX_DIRECT)
+    else:  # The other arrivals are released, and a redelivery delay would apply to each.
+        direct = _MIN_DIRECT if may_delay else _DIRECT_WITHOUT_PREFETCH
+    return awaited.max_stranded + direct + 1
 
 
 def _move_next_to_front(consumer: ClientConsumer, awaited: AwaitedMessages) -> bool:

@@ -71,12 +71,28 @@ def test_message_found_by_a_look_ahead_is_not_searched_for_again():
     assert list_releases(peer) == []
 
 
-@pytest.mark.parametrize(("passing", "expected"), [(2, "1* 2 3 none none"), (3, "2 1* 3 4 none")])
+@pytest.mark.parametrize(
+    ("passing", "expected"),
+    [([1, 1, 1], "1* 2 3 4 none"), ([1, 1, 2, 3], "1* 2 3 4 5 6 7 8 none"), ([1, 1, 2, 4], "2 1* 3 4 5 6 7 8 9 none")],
+)
 def test_search_past_direct_deliveries_is_bounded_and_loses_nothing(passing, expected):
     peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
     peer.run(session.recover())
-    peer.script(credit=[1] * passing)
-    assert receive(peer, consumer, 5) == expected
+    peer.script(credit=passing)
+    assert receive(peer, consumer, len(expected.split())) == expected
+
+
+def test_search_for_a_dead_lettered_message_leaves_a_backlog_whole_and_in_order():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=20)
+    peer.requeues = lambda entry: entry.failures < 2
+    peer.run(session.recover())
+    assert receive(peer, consumer, 1) == "1*"
+    peer.run(session.recover())
+    assert receive(peer, consumer, 1) == "2"
+    assert len(peer.queue) == 18
+    peer.take_log()
+    assert receive(peer, consumer, 18).split() == [str(each) for each in range(3, 21)]
+    assert list_releases(peer) == []
 
 
 def test_consumer_without_prefetch_tests_for_a_redelivery_delay_once():
