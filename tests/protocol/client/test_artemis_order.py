@@ -82,6 +82,17 @@ def test_search_past_direct_deliveries_is_bounded_and_loses_nothing(passing, exp
     assert receive(peer, consumer, len(expected.split())) == expected
 
 
+def test_search_releases_only_two_messages_if_the_queue_may_delay_them():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=20)
+    delayed = []
+    peer.requeues = delayed.append
+    peer.run(session.recover())
+    peer.queue.insert(0, delayed.pop(0))
+    assert receive(peer, consumer, 2) == "1* 3"
+    # Message 2 went back with the test for a delay, and is what the consumer has searched for.
+    assert [entry.number for entry in delayed] == [2, 4, 5]
+
+
 def test_search_for_a_dead_lettered_message_leaves_a_backlog_whole_and_in_order():
     peer, session, consumer = start(CLIENT, prefetch=0, sent=20)
     peer.requeues = lambda entry: entry.failures < 2
