@@ -77,7 +77,9 @@ def interrupt_when_blocked(*functions, interrupt=_thread.interrupt_main):
     def find_position():
         frames = read_stack(threading.main_thread().ident)
         is_inside = any(each.f_code.co_name in functions for each in frames)
-        return (frames[0], frames[0].f_lasti) if is_inside else None
+        # Starting a thread, including the watcher, also blocks in a function named `wait`.
+        is_starting = any(each.f_code is threading.Thread.start.__code__ for each in frames)
+        return (frames[0], frames[0].f_lasti) if is_inside and not is_starting else None
 
     def watch():
         position = None
