@@ -37,6 +37,7 @@ class LinkDrain:
         # drain is requested again once it is complete.
         self._stalled: Delivery | None = None
         self._last_requested: Link | None = None
+        self._initial_credit = 0
         self._expects_late_response = False
         """Artemis responds even to a drain whose credit messages have used up, and so may end a later drain instead.
 
@@ -89,6 +90,7 @@ class LinkDrain:
             complete(future)
         elif credit or link.credit or _has_partial_delivery(link):
             self.request(link, credit)
+            self._initial_credit = link.credit
         elif self._discarded_size(link) is None:
             complete(future)
         return future
@@ -111,7 +113,7 @@ class LinkDrain:
         while link is not None and not future.done():
             retry_at = self._connection.now + delay
             is_last_attempt = deadline is not None and retry_at >= deadline
-            discarded = self._discarded_size(link)
+            discarded, credit = self._discarded_size(link), link.credit
             link.session.set_waiting(True)
             try:
                 yield future, deadline if is_last_attempt else retry_at
@@ -123,13 +125,23 @@ class LinkDrain:
                 if self._discarded_size(link) != discarded:
                     continue  # The broker is still sending, and more credit would fetch another message.
                 if discarded is None:
-                    self.request(link)
+                    self._repeat(link, is_silent=link.credit == credit and link.current is None)
                 elif not link.credit and link.remote_credit == 0:
                     self._stalled = link.current
                     link.flow(1)  # The broker responded mid-delivery, and may need credit to send the rest.
                 delay *= 2
             finally:
                 link.session.set_waiting(False)
+
+    def _repeat(self, link: Link, is_silent: bool) -> None:
+        """Repeat the request. `is_silent` means that no message has arrived since the last one."""
+        credit = link.credit
+        # ActiveMQ Classic cuts its own count of the credit to one, for the marker that ends a drain. If a new message
+        # takes that, restating the credit adds none. A broker that is merely slow would reserve extra messages after a
+        # withdrawal, so this needs both signs: a message, and then silence.
+        if self._connection.vendor.loses_drain_credit and is_silent and 0 < credit < self._initial_credit:
+            link.flow(0)
+        self.request(link, credit)
 
     def update(self, link: Link | None) -> None:
         """Complete the drain if the link is gone, or has neither credit nor a partly received delivery."""

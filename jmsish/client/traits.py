@@ -80,6 +80,8 @@ class Traits:
 
     answers_drains_early: bool = False
     """The broker can end a drain before it has dispatched a waiting message, which the next drain then gets."""
+    loses_drain_credit: bool = False
+    """A message that arrives during a drain can stall it, until the link's credit is withdrawn and granted again."""
     counts_subscription_stops: bool = False
     """A durable subscription counts a failed delivery for each unfinished message, even at a clean detach."""
     limits_deliveries: bool = False

@@ -116,6 +116,7 @@ VENDOR = Vendor(
     counts_subscription_stops=True,
     appends_returns=True,
     answers_drains_early=True,
+    loses_drain_credit=True,
     delay_remedy='ActiveMQ Classic ignores delivery_delay unless its broker element has schedulerSupport="true"',
     prepare_delayed=remove_schedule,
 )

@@ -289,6 +289,29 @@ def test_classic_is_reminded_of_credit_that_follows_an_unanswered_drain(polls_fi
     assert peer.take_log() == repeated
 
 
+@pytest.mark.parametrize(
+    ("profile", "arrivals", "repeated"),
+    [
+        ("activemq", [1, 0], ["drain", "credit 0", "drain"]),
+        ("activemq", [0, 0], ["drain", "drain"]),
+        ("activemq", [1, 1], ["drain", "drain"]),
+        ("artemis", [1, 0], ["drain", "drain"]),
+    ],
+    ids=["stalled", "silent broker", "slow link", "another broker"],
+)
+def test_classic_gets_its_credit_anew_if_a_drain_stalls_after_a_message(profile, arrivals, repeated):
+    peer = Peer(profile=profile)
+    _, consumer = open_consumer(peer, prefetch=10)
+    peer.answers_drains = False
+    polling = peer.begin(consumer.receive(None, wait=False))
+    peer.take_log()
+    for count in arrivals:
+        peer.enqueue(count)
+        polling.throw(jmsish.OperationTimeoutError("no answer"))
+    assert peer.take_log() == repeated
+    assert peer.links[0].credit == 10 - sum(arrivals)
+
+
 @pytest.mark.parametrize("profile", ["artemis", "unknown"])
 def test_consumer_that_has_timed_out_detaches_before_the_next_one_attaches(profile):
     """Otherwise a queue that allows one consumer would refuse the second attempt."""
