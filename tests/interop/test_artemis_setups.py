@@ -43,10 +43,14 @@ class DefaultArtemis(EditedArtemis):
     users = ("monitor", *(f"lacks{number}" for number in range(len(GRANTS))))
 
     def edit(self, config):
+        if '<security-setting match="activemq.management.#">' not in config:  # On Artemis 2.40, `#` covers it.
+            general = re.search('(?s)<security-setting match="#">.*?</security-setting>', config)[0]
+            config = config.replace(general, general + general.replace('"#"', '"activemq.management.#"'))
         for number, (match, permission) in enumerate(GRANTS):
             roles = ",".join(user for user in self.users if user != f"lacks{number}")
             pattern = f'(?s)(<security-setting match="{re.escape(match)}">.*?"{permission}" roles="amq)'
-            config = re.sub(pattern, rf"\1,{roles}", config, count=1)
+            config, count = re.subn(pattern, rf"\1,{roles}", config, count=1)
+            assert count, f"{match} has no permission {permission}"
         return config
 
 
