@@ -115,7 +115,7 @@ class ClientConsumer(LinkOwner):
         """Lets the holder release a delivery as it arrives. Its credit is not replaced until the next receive."""
         self.reader = Reader()
         self.prefetch = prefetch
-        self.drain = LinkDrain(connection)
+        self.drain = LinkDrain(connection, session.round_trip)
         self.redelivery = Requeue(self)
         """The redelivery algorithm, which is chosen when the link attaches."""
         self._budget = ByteBudget(connection.options.prefetch_bytes, prefetch)

@@ -24,8 +24,9 @@ RETRY_SECONDS = 0.25
 class LinkDrain:
     """The drain state of one consumer. The consumer grants no credit between `start` and `end`."""
 
-    def __init__(self, connection: ConnectionContext) -> None:
+    def __init__(self, connection: ConnectionContext, round_trip: Callable[[], Future[None]] | None = None) -> None:
         self._connection = connection
+        self._round_trip = round_trip
         self.link: Link | None = None
         self.future: Future[None] | None = None
         """Completes when the link is drained. None unless a drain has started and not yet ended."""
@@ -37,7 +38,9 @@ class LinkDrain:
         # drain is requested again once it is complete.
         self._stalled: Delivery | None = None
         self._last_requested: Link | None = None
-        self._initial_credit = 0
+        # The link's credit at the last request, and the round trip that has followed the latest message.
+        self._requested_credit = 0
+        self._caught_up: Future[None] | None = None
         self._expects_late_response = False
         """Artemis responds even to a drain whose credit messages have used up, and so may end a later drain instead.
 
@@ -90,7 +93,6 @@ class LinkDrain:
             complete(future)
         elif credit or link.credit or _has_partial_delivery(link):
             self.request(link, credit)
-            self._initial_credit = link.credit
         elif self._discarded_size(link) is None:
             complete(future)
         return future
@@ -102,6 +104,7 @@ class LinkDrain:
             link.flow(max(link.credit, credit, 1), drain=True)
         else:  # A drain would end the session on RabbitMQ 3, so withdraw the credit and request confirmation.
             link.flow(0, echo=True)
+        self._requested_credit = link.credit
 
     def wait(self, future: Future[None], deadline: float | None) -> Procedure[None]:
         """Wait for `future`, the result of `start`, until `deadline`.
@@ -113,7 +116,7 @@ class LinkDrain:
         while link is not None and not future.done():
             retry_at = self._connection.now + delay
             is_last_attempt = deadline is not None and retry_at >= deadline
-            discarded, credit = self._discarded_size(link), link.credit
+            discarded = self._discarded_size(link)
             link.session.set_waiting(True)
             try:
                 yield future, deadline if is_last_attempt else retry_at
@@ -125,7 +128,7 @@ class LinkDrain:
                 if self._discarded_size(link) != discarded:
                     continue  # The broker is still sending, and more credit would fetch another message.
                 if discarded is None:
-                    self._repeat(link, is_silent=link.credit == credit and link.current is None)
+                    self._repeat(link)
                 elif not link.credit and link.remote_credit == 0:
                     self._stalled = link.current
                     link.flow(1)  # The broker responded mid-delivery, and may need credit to send the rest.
@@ -133,14 +136,20 @@ class LinkDrain:
             finally:
                 link.session.set_waiting(False)
 
-    def _repeat(self, link: Link, is_silent: bool) -> None:
-        """Repeat the request. `is_silent` means that no message has arrived since the last one."""
+    def _repeat(self, link: Link) -> None:
+        """Repeat the request, and first withdraw the credit if the broker has lost it.
+
+        ActiveMQ Classic cuts its own count of the credit to one, for the marker that ends a drain. If a new message
+        takes that, restating the credit adds none. But Classic exceeds its credit if a withdrawal crosses a message, so
+        a round trip must show that none is in flight.
+        """
         credit = link.credit
-        # ActiveMQ Classic cuts its own count of the credit to one, for the marker that ends a drain. If a new message
-        # takes that, restating the credit adds none. A broker that is merely slow would reserve extra messages after a
-        # withdrawal, so this needs both signs: a message, and then silence.
-        if self._connection.vendor.loses_drain_credit and is_silent and 0 < credit < self._initial_credit:
-            link.flow(0)
+        if self._connection.vendor.loses_drain_credit and self._round_trip is not None:
+            if credit < self._requested_credit:
+                self._caught_up = self._round_trip()
+            elif self._caught_up is not None and self._caught_up.done() and link.current is None:
+                self._caught_up = None
+                link.flow(0)
         self.request(link, credit)
 
     def update(self, link: Link | None) -> None:
@@ -183,7 +192,7 @@ class LinkDrain:
     def end(self) -> None:
         """Allow credit again, whether or not the drain completed, and resume any other call that waits for it."""
         future, self.future, self.link = self.future, None, None
-        self.precedes_requeue, self._stalled = False, None
+        self.precedes_requeue, self._stalled, self._caught_up = False, None, None
         complete(future)
 
     def fail(self, error: JMSError) -> None:

@@ -290,19 +290,22 @@ def test_classic_is_reminded_of_credit_that_follows_an_unanswered_drain(polls_fi
 
 
 @pytest.mark.parametrize(
-    ("profile", "arrivals", "repeated"),
+    ("profile", "arrivals", "answers", "repeated"),
     [
-        ("activemq", [1, 0], ["drain", "credit 0", "drain"]),
-        ("activemq", [0, 0], ["drain", "drain"]),
-        ("activemq", [1, 1], ["drain", "drain"]),
-        ("artemis", [1, 0], ["drain", "drain"]),
+        ("activemq", [1, 0], True, ["attach", "drain", "detach", "credit 0", "drain"]),
+        ("activemq", [1, 0], False, ["attach", "drain", "drain"]),
+        ("activemq", [0, 0], True, ["drain", "drain"]),
+        ("activemq", [1, 1], True, ["attach", "drain", "detach"] * 2),
+        ("artemis", [1, 0], True, ["drain", "drain"]),
     ],
-    ids=["stalled", "silent broker", "slow link", "another broker"],
+    ids=["stalled", "silent link", "slow broker", "slow link", "another broker"],
 )
-def test_classic_gets_its_credit_anew_if_a_drain_stalls_after_a_message(profile, arrivals, repeated):
+def test_classic_gets_its_credit_anew_if_a_drain_stalls_after_a_message(profile, arrivals, answers, repeated):
     peer = Peer(profile=profile)
     _, consumer = open_consumer(peer, prefetch=10)
     peer.answers_drains = False
+    if not answers:
+        peer.answer_attach = lambda link: None
     polling = peer.begin(consumer.receive(None, wait=False))
     peer.take_log()
     for count in arrivals:
