@@ -85,11 +85,11 @@ def check(release, tree, keyword, processes):
     verdict = judge(outcomes, accepted, is_complete=not keyword)
     if failed := [name for name in verdict.unlisted if "::" in name]:
         # A released test cannot be corrected if it assumes an idle machine, so each failure gets a run on its own.
-        outcomes |= run_pytest(release, tree, *failed)
+        first_outcomes, outcomes = outcomes, outcomes | run_pytest(release, tree, *failed)
         verdict = judge(outcomes, accepted, is_complete=not keyword)
         for name in failed:
             if outcomes[name].status != "failed":
-                print(f"PASSED ONLY ON A SECOND RUN {name}")
+                print(f"PASSED ONLY ON A SECOND RUN {name}\n{first_outcomes[name].report}")
     for name in verdict.unlisted:
         print(f"\nUNLISTED FAILURE {name}\n{outcomes[name].report}")
     for pattern in verdict.stale:
