@@ -161,6 +161,8 @@ _ALL = (
         replacements={
             **_MOVED_IN_0_5_0,
             '"TURN_SECONDS"': '"SLICE_SECONDS"',
+            # This start is no longer refused, and a worker left running would log warnings during later tests.
+            'concurrency"):\n        worker.start()': 'concurrency"):\n        with worker: pass',
             # A stand-in for the relay's storage, whose interface is internal.
             "def run(self, queries, time_limit):": "def connect(self, deadlines): ...\n        def run(self, queries):",
         },
