@@ -47,6 +47,12 @@ MAX_CONNECTIONS = 3
 index = st.integers(min_value=0, max_value=63)
 
 
+@pytest.fixture(autouse=True)
+def no_acknowledgement_timer(monkeypatch):
+    """The DUPS_OK timer runs in real time, so it could change a queue while an invariant reads it."""
+    monkeypatch.setattr("jmsish.client.delivery_tracker.LAZY_SECONDS", 3600.0)
+
+
 class Redelivery(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
