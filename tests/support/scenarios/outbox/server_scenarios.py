@@ -11,7 +11,8 @@ from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.outbox.outages import DatabaseAddress, SilencingProxy
 from tests.support.scenarios.outbox.relay_scenarios import NUMBERS, RelayScenarios, intercept
 
-SHORT_TIMEOUT = {"timeout": 0.3, "connect_timeout": TIMEOUT, "request_timeout": TIMEOUT, "send_timeout": TIMEOUT}
+# The timeout also covers the login, which can take several tenths of a second on a busy MySQL server.
+SHORT_TIMEOUT = {"timeout": 1, "connect_timeout": TIMEOUT, "request_timeout": TIMEOUT, "send_timeout": TIMEOUT}
 
 
 @contextmanager
@@ -88,13 +89,13 @@ class ServerRelayScenarios(RelayScenarios):
                 project.send("orders", "a")
                 assert take_bodies(broker.url, "orders") == ["a"]
                 wait_for(lambda: relay.health and project.waiting == 0)
-        assert "the database did not answer within 0.3 s" in caplog.text
+        assert "the database did not answer within 1 s" in caplog.text
 
     @pytest.mark.parametrize("statement", [b"DELETE", b"UPDATE"], ids=["rows", "lease"])
     def test_connection_that_falls_silent_after_a_write_leaves_no_lock(self, project, broker, statement):
         project.send("orders", "a")
         with closing(SilencingProxy(project.engine.url.port, statement)) as proxy:
-            with project.relay(broker.url, proxy.port, lease=1, **SHORT_TIMEOUT | {"timeout": 1}):
+            with project.relay(broker.url, proxy.port, lease=1, **SHORT_TIMEOUT):
                 wait_for(lambda: proxy.has_triggered)
                 project.send("orders", "b")
                 wait_for(lambda: project.waiting == 0)
