@@ -171,6 +171,7 @@ _ALL = (
     Release("6a2b755", "0.4.0", _SINCE_0_3_0, replacements=_MOVED_IN_0_5_0, keyword=_TWO_VARIANTS),
     Release("7f1990c", "0.5.0", _SINCE_0_5_0, replacements=_MOVED_IN_0_6_0, keyword=_TWO_VARIANTS),
     Release("d6867f7", "0.6.0", _SINCE_0_6_0, replacements=_RENAMED_SINCE_0_6_0, keyword=_TWO_VARIANTS),
-    Release("1261658", "0.7.0", _SINCE_0_6_0, replacements=_ADDED_IN_0_8_0),
+    Release("1261658", "0.7.0", _SINCE_0_6_0, replacements=_ADDED_IN_0_8_0, keyword=_TWO_VARIANTS),
+    Release("522405d", "0.8.0", _SINCE_0_6_0),
 )
 RELEASES = {release.commit: release for release in _ALL}

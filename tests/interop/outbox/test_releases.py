@@ -28,6 +28,7 @@ RELEASES = {
     "0.5.0": "7f1990c",
     "0.6.0": "d6867f7",
     "0.7.0": "1261658",
+    "0.8.0": "522405d",
 }
 SENDS = [
     {"body": "text", "properties": {"JMSXGroupID": "g", "region": "eu"}},
