@@ -34,6 +34,7 @@ from jmsish.client.send_tracker import Completion
 from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq import choose_basic_type
 from jmsish.codec.message import MessageTemplate, encode_for_send
+from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.codec.message.sections import DEFAULT_PRIORITY
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, UnsupportedFeatureError
@@ -285,8 +286,7 @@ class BaseProducer(ProducerSettings):
         validate_names = self._core.session.connection.options.validate_property_names
         message = body if isinstance(body, Message) else body_to_message(body, validate_names)
         if properties:
-            message.validate_property_names &= validate_names
-            set_properties(message, properties)
+            message = _with_properties(message, properties, validate_names)
         mode = self._delivery_mode if delivery_mode is None else to_delivery_mode(delivery_mode)
         delay = self._delivery_delay if delivery_delay is None else to_seconds(delivery_delay, "delivery_delay")
         if delay:
@@ -343,6 +343,16 @@ class BaseProducer(ProducerSettings):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} to {self._core.destination or 'any destination'}>"
+
+
+def _with_properties(message: Message, properties: Mapping[str, Any], validate_names: bool) -> Message:
+    """Set properties on a message, or on a copy if they are read-only. Return the message to send."""
+    outgoing = copy_for_forwarding(message) if message._locked_properties else message
+    outgoing.validate_property_names &= validate_names
+    set_properties(outgoing, properties)
+    # This property is never read-only, and decides how the original is acknowledged.
+    message._ack_type = outgoing._ack_type
+    return outgoing
 
 
 def set_properties(message: Message, properties: Mapping[str, Any]) -> None:

@@ -62,7 +62,7 @@ class MessageProducer(BaseProducer, Closeable):
             priority: The priority, from 0 (lowest) to 9.
             time_to_live: Seconds until the message expires; 0 for never.
             delivery_delay: Seconds before the message may be delivered.
-            properties: Properties to set on the message.
+            properties: Properties to set on the message. For a received message, they are added to a copy.
             on_completion: Makes the send asynchronous. It is called as ``on_completion(message, error)`` in another
                 thread or task when the broker responds; ``error`` is None on success.
             stream: A binary file or an iterable of bytes, read as fast as the broker accepts it. An empty
