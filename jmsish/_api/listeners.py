@@ -1,4 +1,4 @@
-"""Listener types, their validation, and the retry delay after a listener fails."""
+"""Listener types and their validation."""
 
 from __future__ import annotations
 
@@ -20,17 +20,6 @@ NO_AUTOMATIC_ROLLBACK = (
     "a listener on %s raised inside a transaction, which is not rolled back automatically: the next commit will "
     "acknowledge the failed message. Catch the exception in the listener and call session.rollback()"
 )
-
-IMMEDIATE_RETRIES = 3
-_FIRST_DELAY = 0.010
-_MAX_DELAY = 5.0
-
-
-def retry_delay(failures: int) -> float:
-    """Return the seconds to wait after consecutive failures of one message. The wait prevents a busy loop."""
-    if failures <= IMMEDIATE_RETRIES:
-        return 0.0
-    return min(_FIRST_DELAY * 2.0 ** min(failures - IMMEDIATE_RETRIES - 1, 64), _MAX_DELAY)
 
 
 def check_not_in_completion(callback: Any, action: str, session: ClientSession | None = None) -> None:

@@ -7,9 +7,10 @@ import inspect
 import logging
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.listeners import IMMEDIATE_RETRIES, NO_AUTOMATIC_ROLLBACK, retry_delay
+from jmsish._api.listeners import NO_AUTOMATIC_ROLLBACK
 from jmsish.aio.session_guard import LISTENER_CALL
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import is_cancelled
@@ -17,7 +18,7 @@ from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import log_exception
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import IllegalStateError, JMSError
+from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 from jmsish.message import Message
 
 if TYPE_CHECKING:
@@ -73,25 +74,23 @@ class ListenerTask:
                 if wakeup is None:
                     return
                 if not wakeup.done():  # no message is ready, so do not hold the session
-                    await driver.wait(wakeup, None)
+                    with suppress(OperationTimeoutError):
+                        await driver.wait(wakeup, core.backoff.next_retry)
                     continue
                 await session._exclusive.wait(polling=True)
                 try:
                     async with self._busy:
-                        failures = await self._deliver()
+                        await self._deliver()
                 finally:
                     session._exclusive.leave()
-                delay = retry_delay(failures)
-                if delay:
-                    await self._pause(delay, failures)
             except JMSError as error:
                 if core.closing or core.failure is not None:
                     log.debug("message delivery ended for a session: %s", error)
                     return
                 log.warning("a broker request failed during message delivery: %s", error)
 
-    async def _deliver(self) -> int:
-        """Pass one message to its listener. Return how often in a row that message has failed, or 0 on success."""
+    async def _deliver(self) -> None:
+        """Pass one message to its listener."""
         driver, core = self._session._driver, self._session._core
         await driver.refresh()
         if core.controller is not None and core.controller.accepted is None:
@@ -102,7 +101,7 @@ class ListenerTask:
             await driver.run(core.restore_listener_order(), is_internal=True)
         ready = driver.call(self._take)
         if ready is None:
-            return 0
+            return
         consumer, delivery, listener = ready
         self._session._exclusive.end_poll()
         try:
@@ -111,15 +110,16 @@ class ListenerTask:
             if is_cancelled():
                 raise
             log_exception(log, "a listener of %s awaited a cancelled task or future", consumer.destination)
-            return await self._handle_failure(consumer)
+            await self._handle_failure(consumer)
+            return
         except Exception:
             log_exception(log, "a listener of %s failed", consumer.destination)
-            return await self._handle_failure(consumer)
+            await self._handle_failure(consumer)
+            return
         finally:
             self.consumer = None
         driver.call(core.deliveries.listener_returned)
         driver.flush_soon()
-        return 0
 
     async def _call(self, listener: Callable[[Message], Any], message: Message) -> None:
         """Call a listener, and let the tasks that it creates use the session until it returns."""
@@ -134,11 +134,11 @@ class ListenerTask:
             exclusive.listener_call = None
             LISTENER_CALL.reset(reset_token)
 
-    async def _handle_failure(self, consumer: ClientConsumer) -> int:
+    async def _handle_failure(self, consumer: ClientConsumer) -> None:
         core = self._session._core
         if core.controller is not None and core.controller.has_work:
             log.warning(NO_AUTOMATIC_ROLLBACK, consumer.destination)
-        return await self._session._driver.run(core.listener_failed(), is_internal=True)
+        await self._session._driver.run(core.listener_failed(), is_internal=True)
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
         """Select the next message and its listener atomically, so that a close or listener change cannot intervene."""
@@ -149,13 +149,3 @@ class ListenerTask:
         listener = self._session._consumers[self.consumer]._listener
         assert listener is not None
         return (*ready, listener)
-
-    async def _pause(self, seconds: float, failures: int) -> None:
-        """Wait before a retry, unless the session closes first."""
-        if failures == IMMEDIATE_RETRIES + 1:
-            log.warning("a message failed %d times in a row; delaying further retries", failures)
-        core, driver = self._session._core, self._session._driver
-        try:
-            await driver.wait(core.ending, core.connection.now + seconds)
-        except JMSError:
-            return

@@ -137,8 +137,6 @@ class ClientConsumer(LinkOwner):
         A closed consumer keeps its link attached until this is zero.
         """
         self.in_transaction = False
-        self.failure_streak: tuple[int, int] | None = None
-        """The hash of the message that the listener last failed on, and the number of consecutive failures."""
 
         self.closing = False
         """Whether delivery has stopped for a close, which may still be waiting for a listener."""
@@ -753,14 +751,6 @@ class ClientConsumer(LinkOwner):
             self.session.deliveries.return_to_broker([self])
 
     # Redelivery
-
-    def count_listener_failure(self, delivery: Delivery) -> int:
-        """Record a listener failure, and return how many times in a row this message has failed."""
-        key = message_hash(delivery)
-        last_key, count = self.failure_streak or (key, 0)
-        count = count + 1 if key == last_key else 1
-        self.failure_streak = (key, count)
-        return count
 
     def can_buffer_again(self, delivery: Delivery) -> bool:
         """Return whether a delivered message can go back into the buffer. A streamed body cannot be read twice."""

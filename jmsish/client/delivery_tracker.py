@@ -302,21 +302,25 @@ class DeliveryTracker:
         mode = self.session.mode
         outcome = _ACK_TYPE_OUTCOMES[(ack_type or 1) - 1]
         if mode is AcknowledgeMode.CLIENT:
-            delivered, self.delivered = self.delivered, {}
-            for pending in delivered.values():
-                self.settle(pending, outcome)
+            settled = self.take_unacknowledged()
         elif (
             mode is AcknowledgeMode.INDIVIDUAL and delivery is not None and self.delivered.get(delivery.id) is delivery
         ):
-            del self.delivered[delivery.id]
-            self.settle(delivery, outcome)
+            settled = [self.delivered.pop(delivery.id)]
+        else:
+            return
+        backoff = self.session.backoff
+        for pending in settled:
+            # Another thread may be settling an earlier message than that of the running listener.
+            if outcome is MODIFIED_FAILED and pending.payload is backoff.payload:
+                backoff.on_redelivery()
+            self.settle(pending, outcome)
 
     def listener_returned(self) -> None:
         """Acknowledge the listener's message in the automatic modes, unless the listener recovered the session."""
         delivery, self.in_listener = self.in_listener, None
         if delivery is not None and self.session.failure is None:
             consumer: ClientConsumer = delivery.link.context
-            consumer.failure_streak = None
             if self.session.mode is _DUPS_OK and not consumer.closed:
                 self._acknowledge_lazily(delivery)
             else:

@@ -21,6 +21,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delivery_tracker import DeliveryTracker
 from jmsish.client.errors import copy_error, error_from_peer, unknown_outcome, wrap_error
 from jmsish.client.link_state import INTERRUPTED, NEW, LinkOwner
+from jmsish.client.listener_backoff import ListenerBackoff
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.producer import ClientProducer
 from jmsish.client.round_trip import RoundTrip
@@ -98,13 +99,12 @@ class ClientSession:
         """The consumer whose listener is running."""
         self._listener_candidates: dict[ClientConsumer, None] = {}
         self._dispatcher_wakeup: Future[None] | None = None
+        self.backoff = ListenerBackoff()
         self.has_idle_siblings = False
         """Whether a consumer without a listener may hold messages that a sibling's listener should get."""
         self.held_up_listeners: list[ClientConsumer] = []
         """The consumers with a listener that wait for the dispatcher to run their `restore_order`."""
 
-        self.ending: Future[None] = StepFuture()
-        """Completes as soon as the session starts to close or fails."""
         self.closing = self.closed = False
         self.failure: JMSError | None = None
 
@@ -253,6 +253,7 @@ class ClientSession:
                 del self.shared_sources[consumer.source_key]
             elif not group:
                 del self._consumers_by_source[consumer.source_key]
+                self.backoff.forget(consumer.source_key)
 
     def siblings(self, consumer: ClientConsumer) -> list[ClientConsumer]:
         """Return the session's other consumers of the same queue.
@@ -290,6 +291,7 @@ class ClientSession:
     def on_listening_changed(self, consumer: ClientConsumer) -> None:
         if consumer.listening:
             self.is_listening = True
+            self.backoff.end_delay(consumer.source_key)
         else:
             self._update_is_listening()
             self.note_prefetching(consumer)
@@ -332,17 +334,18 @@ class ClientSession:
         if self._dispatcher_wakeup is None:
             self._dispatcher_wakeup = StepFuture()
         wakeup = self._dispatcher_wakeup
+        self.backoff.next_retry = None
         if self.connection.started and (self.has_idle_siblings or self.held_up_listeners or self._ready_listeners()):
             self.wake_dispatcher()
         return wakeup
 
     def _ready_listeners(self) -> list[ClientConsumer]:
-        """Return the consumers with a message for their listener, and drop the other candidates."""
+        """Return the consumers whose listener can be called now, and drop the candidates without a message."""
         candidates = self._listener_candidates
         ready = [consumer for consumer in candidates if consumer.listening and consumer.buffer and not consumer.closing]
         if len(ready) != len(candidates):
             self._listener_candidates = dict.fromkeys(ready)
-        return ready
+        return self.backoff.select(ready, self.connection.now) if self.backoff.streaks else ready
 
     def next_for_listener(self) -> tuple[ClientConsumer, Delivery] | None:
         """Take the oldest buffered message among the consumers that have a listener, and mark it as delivered.
@@ -359,6 +362,7 @@ class ClientSession:
             delivery = consumer.take()
             if delivery is not None:
                 self.dispatching = consumer
+                self.backoff.payload = delivery.payload
                 self.deliveries.on_delivered(consumer, delivery, to_listener=True)
                 return consumer, delivery
             if consumer.buffer:
@@ -366,28 +370,22 @@ class ClientSession:
                 break
         return None
 
-    def listener_failed(self) -> Procedure[int]:
-        """Redeliver the message that a listener raised on, in AUTO and DUPS_OK mode.
-
-        Return how many times in a row the message has failed. In other modes the message is not redelivered, and the
-        result is 0.
-        """
+    def listener_failed(self) -> Procedure[None]:
+        """Redeliver the message that a listener raised on, in AUTO and DUPS_OK mode."""
+        must_recover = self.deliveries.in_listener is not None
         try:
-            delivery = self.deliveries.in_listener
-            if delivery is None:
-                return 0
-            consumer: ClientConsumer = delivery.link.context
-            failures = consumer.count_listener_failure(delivery)
-            yield from self.recover()
-            return failures
+            if must_recover:
+                yield from self.recover()
         finally:
-            self.end_dispatch()
+            self.end_dispatch(has_recovered=must_recover)
 
-    def end_dispatch(self) -> None:
-        """Note that the listener has finished. A consumer without prefetch requests its next message now."""
+    def end_dispatch(self, has_recovered: bool = False) -> None:
+        """Note that the listener has finished. `has_recovered` means that the session has recovered on its behalf."""
         consumer, self.dispatching = self.dispatching, None
-        if consumer is not None and not consumer.buffer:
-            consumer.replenish()
+        if consumer is not None:
+            self.backoff.end_call(consumer, was_requested=not has_recovered)
+            if not consumer.buffer:  # A consumer without prefetch requests its next message now.
+                consumer.replenish()
 
     # Requeueing
 
@@ -458,6 +456,7 @@ class ClientSession:
         self.deliveries.flush_lazy()
         failed = self.deliveries.take_unacknowledged()
         if failed:  # The session's links all lead to one broker, so any of their algorithms can do this.
+            self.backoff.on_redelivery()
             consumer: ClientConsumer = failed[0].link.context
             yield from consumer.redelivery.recover(failed)
 
@@ -666,6 +665,8 @@ class ClientSession:
         if self.connection.trace is not None:
             self.connection.trace.forget_transaction(self)
         enlisted, self.enlisted_consumers = self.enlisted_consumers, []
+        if is_rolled_back and enlisted:
+            self.backoff.on_redelivery()
         for consumer in enlisted:
             consumer.in_transaction = False
             consumer.detach_if_unused()
@@ -712,7 +713,6 @@ class ClientSession:
         self._end_round_trips(error)
         fail(self.begun, error)
         complete(self.ended)
-        complete(self.ending)
         self.reconnect_waiter.fail(error)
         self.wake_dispatcher()
 
@@ -797,7 +797,6 @@ class ClientSession:
                 fail(producer.send_waiter, IllegalStateError("the session was closed while the send waited for credit"))
         if self.streamed_body is not None:
             self.streamed_body.wake_reader()
-        complete(self.ending)
         self.wake_dispatcher()
 
     def close(self) -> Procedure[None]:

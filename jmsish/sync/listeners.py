@@ -7,9 +7,10 @@ import threading
 import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from jmsish._api.listeners import IMMEDIATE_RETRIES, NO_AUTOMATIC_ROLLBACK, retry_delay
+from jmsish._api.listeners import NO_AUTOMATIC_ROLLBACK
 from jmsish._util.time import monotonic
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client import shutdown
@@ -17,7 +18,7 @@ from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import log_exception
 from jmsish.drivers.waiting import acquire_lock
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import IllegalStateError, JMSError
+from jmsish.errors import IllegalStateError, JMSError, OperationTimeoutError
 from jmsish.message import Message
 
 if TYPE_CHECKING:
@@ -77,25 +78,23 @@ class ListenerThread:
                 if wakeup is None:
                     return
                 if not wakeup.done():  # no message is ready, so do not hold the session
-                    driver.wait(wakeup, None)
+                    with suppress(OperationTimeoutError):
+                        driver.wait(wakeup, core.backoff.next_retry)
                     continue
                 session._exclusive.wait(polling=True)
                 with self._busy:
                     try:
-                        failures = self._deliver()
+                        self._deliver()
                     finally:
                         session._exclusive.leave()
-                delay = retry_delay(failures)
-                if delay:
-                    self._pause(delay, failures)
             except JMSError as error:
                 if core.closing or core.failure is not None:
                     log.debug("message delivery ended for a session: %s", error)
                     return
                 log.warning("a broker request failed during message delivery: %s", error)
 
-    def _deliver(self) -> int:
-        """Pass one message to its listener. Return how often in a row that message has failed, or 0 on success."""
+    def _deliver(self) -> None:
+        """Pass one message to its listener."""
         driver, core = self._session._driver, self._session._core
         driver.refresh()
         if core.controller is not None and core.controller.accepted is None:
@@ -106,25 +105,25 @@ class ListenerThread:
             driver.run(core.restore_listener_order(), is_internal=True)
         ready = driver.call(self._take)
         if ready is None:
-            return 0
+            return
         consumer, delivery, listener = ready
         self._session._exclusive.is_polling = False
         try:
             reject_coroutine(listener(self._session._to_message(delivery)))
         except BaseException:
             log_exception(log, "a listener of %s failed", consumer.destination)
-            return self._handle_failure(consumer)
+            self._handle_failure(consumer)
+            return
         finally:
             self.consumer = None
         driver.call(core.deliveries.listener_returned)
         driver.flush_soon()
-        return 0
 
-    def _handle_failure(self, consumer: ClientConsumer) -> int:
+    def _handle_failure(self, consumer: ClientConsumer) -> None:
         core = self._session._core
         if core.controller is not None and core.controller.has_work:
             log.warning(NO_AUTOMATIC_ROLLBACK, consumer.destination)
-        return self._session._driver.run(core.listener_failed(), is_internal=True)
+        self._session._driver.run(core.listener_failed(), is_internal=True)
 
     def _take(self) -> tuple[ClientConsumer, Delivery, Callable[[Message], Any]] | None:
         """Select the next message and its listener atomically, so that a close or listener change cannot intervene."""
@@ -135,16 +134,6 @@ class ListenerThread:
         listener = self._session._consumers[self.consumer]._listener
         assert listener is not None
         return (*ready, listener)
-
-    def _pause(self, seconds: float, failures: int) -> None:
-        """Wait before a retry, unless the session closes first."""
-        if failures == IMMEDIATE_RETRIES + 1:
-            log.warning("a message failed %d times in a row; delaying further retries", failures)
-        core, driver = self._session._core, self._session._driver
-        try:
-            driver.wait(core.ending, core.connection.now + seconds)
-        except JMSError:
-            return
 
 
 def _finish_listeners() -> None:

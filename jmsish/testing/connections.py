@@ -81,9 +81,19 @@ def read_quiet(connection: Connection, is_broker_running: bool, may_poll: bool) 
 
 def _flush_unless_quiet(connection: Connection, reading: object) -> object:
     if reading is None and not connection._core.offline:  # the driver might do this only at its next timer
+        connection._driver.call(_skip_listener_delays, connection)
         connection._driver.flush()
         connection._driver.poll()
     return reading
+
+
+def _skip_listener_delays(connection: Connection) -> None:
+    """Retry at once after a listener's rollback or recover. Reaching a delivery limit could outlast the test's wait."""
+    for session in connection._core.sessions:
+        for source_key, streak in session.backoff.streaks.items():
+            if streak.was_requested and streak.retry_at > connection._core.now:
+                session.backoff.end_delay(source_key)
+                session.wake_dispatcher()
 
 
 def _read_quiet(connection: Connection, is_broker_running: bool, may_poll: bool) -> object:
@@ -102,5 +112,7 @@ def _read_quiet(connection: Connection, is_broker_running: bool, may_poll: bool)
         return None
     sessions: list[aio.Session | sync.Session] = list(connection._sessions)
     listening = [each._core for each in sessions if each._listeners and each._core.is_active]
+    if any(session.backoff.next_retry is not None for session in listening):
+        return None
     waits = [session._dispatcher_wakeup for session in listening]
     return None if None in waits else (pipe, None if may_poll else delivered, waits)

@@ -77,7 +77,8 @@ def test_listener_error_fails_the_delivery(mode: AcknowledgeMode) -> None:
     consumer = consumer_with_messages(peer, mode, 3, prefetch=10)
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
-    assert peer.run(consumer.session.listener_failed()) == 1
+    peer.run(consumer.session.listener_failed())
+    assert consumer.session.backoff.streaks[consumer.source_key].count == 1
     assert peer.take_log() == ["drain", "failed 0", "released 1-2", "credit 10"]
 
 
@@ -88,7 +89,8 @@ def test_listener_error_sends_nothing_in_manual_modes(mode: AcknowledgeMode) -> 
     consumer.set_listening(True)
     assert consumer.session.next_for_listener() is not None
     peer.take_log()
-    assert peer.run(consumer.session.listener_failed()) == 0
+    peer.run(consumer.session.listener_failed())
+    assert not consumer.session.backoff.streaks
     assert peer.take_log() == []
 
 

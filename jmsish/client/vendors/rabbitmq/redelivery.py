@@ -99,7 +99,7 @@ class AvoidReleases(Requeue):
             self._returned.record(delivery.payload)
             self.inspects_arrivals = True
             tracker.settle(delivery, MODIFIED_FAILED)
-            if consumer.buffer or link.credit:
+            if consumer.buffer or link.credit or (consumer.listening and consumer.session.has_sibling(consumer)):
                 link.flow(link.credit + 1)  # Fetch it again before any later message is delivered.
                 try:
                     yield from consumer.drain_once()

@@ -270,8 +270,9 @@ async def test_each_recover_increments_the_count(api: Api) -> None:
     await env.queue.assert_depth(0)
 
 
-async def test_repeated_recover_in_listener_keeps_order(api: Api) -> None:
+async def test_repeated_recover_in_listener_keeps_order(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     words, times = numbered(1, 20).split(), 10
+    monkeypatch.setattr("jmsish.client.listener_backoff._MAX_DELAY", 0.001)
     env = await create_env(api, "client", " ".join(words), start=False)
     log = api.log()
     depths: list[int] = []

@@ -58,7 +58,7 @@ def test_stopping_driver_wakes_waiters(url: str) -> None:
     async def scenario() -> None:
         connection = await aio.connect(url)
         session = await connection.create_session()
-        waiting = asyncio.create_task(connection._driver.wait(session._core.ending, None))
+        waiting = asyncio.create_task(connection._driver.wait(session._core.ended, None))
         await asyncio.sleep(0)
         connection._driver.stop()
         await waiting
