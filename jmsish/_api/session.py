@@ -36,6 +36,9 @@ class BaseAcknowledger:
         # A reconnect replaces the session's delivery tracker, so an old message cannot acknowledge new ones.
         self.deliveries = session._core.deliveries
 
+    def on_refusal_requested(self) -> None:
+        self._session._core.on_refusal_requested()
+
 
 class BaseSession(FactoryMethods):
     """The non-blocking part of a session."""

@@ -183,8 +183,10 @@ class DeliveryTracker:
         session = self.session
         mode = session.mode
         trace = session.connection.trace
-        if trace is not None and not consumer.browsing:
-            trace.log_delivery("handed_over", delivery, consumer.destination, consumer)
+        if not consumer.browsing:
+            session.has_received = True
+            if trace is not None:
+                trace.log_delivery("handed_over", delivery, consumer.destination, consumer)
         if consumer.held is not None:
             consumer.unsettled += 1
             consumer.held.append(delivery)

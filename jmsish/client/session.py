@@ -50,6 +50,16 @@ _log = logging.getLogger("jmsish.client")
 # So many consumers of one queue in one session suggest a loop that creates one for each message.
 _MANY_CONSUMERS = 50
 
+_EXPLICIT_MODES = (AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL)
+_IGNORED_ACK_TYPE = (
+    "JMS_AMQP_ACK_TYPE has no effect in %s mode, so the message is consumed like any other: "
+    "the property works only in INDIVIDUAL or CLIENT mode"
+)
+_IGNORED_RECOVER = (
+    "recover() cannot bring back a message that %s mode has already acknowledged: "
+    "use INDIVIDUAL or CLIENT mode, or a transacted session with rollback()"
+)
+
 
 class ClientSession:
     """A JMS session, backed by one AMQP session at a time."""
@@ -66,6 +76,9 @@ class ClientSession:
         """The size in bytes of the largest message that the session has sent."""
         self.has_oversized_send = False
         """Whether the broker has closed the connection, most probably because of `largest_send`."""
+        self.has_received = False
+        """Whether the application has received a message since the last `recover`."""
+        self._given_warnings: set[str] = set()
         self.ends_with_connection = False
         """A failover does not restore the session, because its owner replaces it."""
         self.reconnect_waiter = ReconnectWaiter("session")
@@ -76,7 +89,6 @@ class ClientSession:
         self.consumers: list[ClientConsumer] = []
         """The consumers that messages are shared among. A closed one leaves before its link has ended."""
         self._consumers_by_source: dict[Hashable, list[ClientConsumer]] = {}  # Excludes browsers.
-        self._warned_of_many_consumers = False
         self.shared_sources: dict[Hashable, None] = {}
         """The source keys that have more than one consumer in this session. The dict serves as an ordered set."""
         self._prefetching: dict[Hashable, dict[ClientConsumer, None]] = {}
@@ -147,6 +159,16 @@ class ClientSession:
             raise IllegalStateError("the session is closed") from self.failure
         if self.failure is not None:
             raise copy_error(self.failure)
+
+    def _warn_once(self, text: str, *arguments: object) -> None:
+        if text not in self._given_warnings:
+            self._given_warnings.add(text)
+            _log.warning(text, *arguments)
+
+    def on_refusal_requested(self) -> None:
+        """Note that the application has set JMS_AMQP_ACK_TYPE on a received message, to other than "accepted"."""
+        if self.mode not in _EXPLICIT_MODES:
+            self._warn_once(_IGNORED_ACK_TYPE, self.mode.name)
 
     def wait_online(self) -> Procedure[None]:
         """Wait for a reconnect, unless the session closes first."""
@@ -237,10 +259,9 @@ class ClientSession:
             group.append(consumer)
             if len(group) > 1:
                 self.shared_sources[consumer.source_key] = None
-            if len(group) >= _MANY_CONSUMERS and not self._warned_of_many_consumers:
-                self._warned_of_many_consumers = True
+            if len(group) >= _MANY_CONSUMERS:
                 text = "a session has %d open consumers of %s, which slows it down: reuse one, or close each after use"
-                _log.warning(text, len(group), consumer.destination)
+                self._warn_once(text, len(group), consumer.destination)
 
     def _unregister(self, consumer: ClientConsumer) -> None:
         self.consumers.remove(consumer)
@@ -455,6 +476,9 @@ class ClientSession:
             raise IllegalStateError("cannot recover a transacted session: call rollback() instead")
         self.deliveries.flush_lazy()
         failed = self.deliveries.take_unacknowledged()
+        if self.has_received and not failed and self.mode not in _EXPLICIT_MODES:
+            self._warn_once(_IGNORED_RECOVER, self.mode.name)
+        self.has_received = False
         if failed:  # The session's links all lead to one broker, so any of their algorithms can do this.
             self.backoff.on_redelivery()
             consumer: ClientConsumer = failed[0].link.context
