@@ -130,7 +130,11 @@ class DeliveryTracker:
             limit = connection.options.max_redeliveries
             if limit is not None and connection.count_injected_failures is not None:
                 limit += connection.count_injected_failures(delivery)
-            if limit is not None and header.delivery_count > limit and not consumer.browsing:
+            if (
+                limit is not None
+                and header.delivery_count > limit
+                and not consumer.redelivery.is_exempt(received, limit)
+            ):
                 detail = f"{consumer.destination}, as {connection.options.redelivery_outcome}"
                 connection.discards.record(Discard.OVER_MAX_REDELIVERIES, detail, connection.now)
                 self._discard(consumer, delivery, _REDELIVERY_OUTCOMES[connection.options.redelivery_outcome])

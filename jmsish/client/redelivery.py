@@ -80,6 +80,10 @@ class Requeue:
         """Return how many messages the consumer may hold. With 0, it requests one at a time, on demand."""
         return prefetch
 
+    def is_exempt(self, message: ReceivedMessage, limit: int) -> bool:
+        """Return whether to deliver a message although its delivery count is above `limit`, from `max_redeliveries`."""
+        return self.consumer.browsing
+
     def has_lost_lock(self, delivery: Delivery) -> bool:
         """Return whether that time has passed."""
         return False

@@ -12,6 +12,7 @@ from hashlib import blake2b
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
+from jmsish.client.vendors.rabbitmq.deaths import is_exempt_dead_letter
 from jmsish.client.vendors.rabbitmq.delay import has_just_waited
 from jmsish.client.vendors.rabbitmq.returns import counted_release
 from jmsish.client.vendors.rabbitmq.streams import StreamPosition, is_stream, offset_of
@@ -67,6 +68,10 @@ class AvoidReleases(Requeue):
             return 0
         acknowledged = self.consumer.delivered_count - self.consumer.unsettled - self._failed_count
         return min(prefetch, acknowledged // ACKS_PER_PREFETCHED_MESSAGE)
+
+    def is_exempt(self, message: ReceivedMessage, limit: int) -> bool:
+        address = self.consumer.queue_address or self.consumer.address
+        return super().is_exempt(message, limit) or is_exempt_dead_letter(message, address, limit, self._failed_count)
 
     def recover(self, failed: list[Delivery]) -> Procedure[None]:
         returned: list[Delivery] = []
