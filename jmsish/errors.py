@@ -33,6 +33,7 @@ __all__ = [
     "TransactionInDoubtError",
     "TransactionInProgressError",
     "TransactionRolledBackError",
+    "UnroutableError",
     "UnsupportedFeatureError",
     "error_for",
 ]
@@ -120,7 +121,7 @@ class MessageNotReadableError(JMSError):
 
 
 class MessageNotWriteableError(JMSError):
-    """A received message is read-only; call ``clear_body()`` or ``clear_properties()`` first."""
+    """A received message is read-only. To send it on with changes, pass ``properties=`` or ``content_type=``."""
 
 
 class MessageEOFError(JMSError):
@@ -157,6 +158,14 @@ class SendRejectedError(_OutcomeError):
 
     Attributes:
         outcome_unknown: True if the message may have been delivered nevertheless.
+    """
+
+
+class UnroutableError(SendRejectedError):
+    """RabbitMQ did not store a message, because no queue was bound for it on its exchange.
+
+    Suppress this error if the message needs no receiver, or set an alternate exchange to keep such messages. A send to
+    a queue that is full or missing raises another error.
     """
 
 
