@@ -38,3 +38,9 @@ class ConnectionMetaData:
         """The broker's version, or None if it announced none."""
         self.missing: Mapping[str, str] = missing_features(core.profile, self.remote_capabilities)
         """The features that the broker lacks, each with an explanation."""
+
+    def __repr__(self) -> str:
+        return (
+            f"<ConnectionMetaData profile={self.profile.name!r} broker_product={self.broker_product!r} "
+            f"broker_version={self.broker_version!r} missing={list(self.missing)}>"
+        )

@@ -52,3 +52,12 @@ class Opening(_AsyncOnly, Generic[C]):
     async def __aexit__(self, *exc_info: Any) -> None:
         assert self._opened is not None
         await self._opened.close()
+
+    # A visible __getattr__ would make type checkers accept any name.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise AttributeError(
+                f"cannot use {name!r} before the connection is open: "
+                "put 'await' or 'async with' before the call, as in connection = await jmsish.aio.connect(url)"
+            )
