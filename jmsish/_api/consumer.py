@@ -18,9 +18,16 @@ from jmsish.engine.delivery import Delivery
 from jmsish.errors import IllegalStateError, InvalidDestinationError, MessageFormatError
 from jmsish.message import Message, StreamMessage
 from jmsish.message.values import check_body_type
+from jmsish.modes import AcknowledgeMode
 from jmsish.types import Int
 
 _NO_SPAN = nullcontext()
+
+_REDELIVERING_CALLS = {
+    AcknowledgeMode.TRANSACTED: "rollback()",
+    AcknowledgeMode.CLIENT: "recover()",
+    AcknowledgeMode.INDIVIDUAL: "recover()",
+}
 
 
 class BaseConsumer(ListenerHint):
@@ -86,7 +93,9 @@ class BaseConsumer(ListenerHint):
 
     def _check_no_listener(self) -> None:
         if self._session._core.is_listening:
-            raise IllegalStateError("cannot call receive() on a session that has a listener: use another session")
+            raise IllegalStateError(
+                "cannot call receive() on a session that has a listener: close this consumer, and use another session"
+            )
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._core.destination}>"
@@ -155,16 +164,30 @@ class BodyReader:
     It is called before the delivery is consumed, so that a message of another type can stay with the consumer.
     """
 
-    def __init__(self, type: type[Any], to_message: Callable[[Delivery], Message]) -> None:
+    def __init__(self, type: type[Any], to_message: Callable[[Delivery], Message], mode: AcknowledgeMode) -> None:
         self.body: Any = None
         self._type = check_body_type(type)
         self._to_message = to_message
+        self._mode = mode
 
     def __call__(self, delivery: Delivery) -> None:
-        message = self._to_message(delivery)
+        # A streamed message stays on its delivery, where the session looks for the unread body.
+        message = self._to_message(delivery) if delivery.stream is None else delivery.context
+        try:
+            self.body = self._read(message)
+        except (MessageFormatError, IllegalStateError) as error:  # The second is for a streamed body.
+            raise type(error)(f"{error}. {self._explain_next_step()}") from error.__cause__
+
+    def _read(self, message: Message) -> Any:
         if isinstance(message, StreamMessage):
-            raise MessageFormatError("receive_body() cannot read a StreamMessage: use receive()")
+            raise MessageFormatError("receive_body() cannot read a StreamMessage")
         body = message.get_body(self._type)
         if body is None:  # JMS 3.1, 8.6
             raise MessageFormatError(f"the {type(message).__name__} has no body to read as {self._type.__name__}")
-        self.body = body
+        return body
+
+    def _explain_next_step(self) -> str:
+        call = _REDELIVERING_CALLS.get(self._mode)
+        if call is None:
+            return "The message stays first in line: use receive() to get it"
+        return f"The message counts as received: call {call}, and then use receive() to get it"

@@ -146,7 +146,8 @@ class SubscriptionRegistry:
                 raise IllegalStateError(f"cannot open {subscription}: {other.subscription} has a consumer")
             if not subscription.shared:
                 raise IllegalStateError(
-                    f"{subscription} has a consumer already: close it, or use a shared subscription"
+                    f"{subscription} has a consumer already: close it, or use a shared subscription "
+                    "with another name, which starts without this one's messages"
                 )
             if (other.destination, other.selector) != (consumer.destination, consumer.selector):
                 raise IllegalStateError(
@@ -202,7 +203,8 @@ class SubscriptionRegistry:
         connection.check()
         if self.consumers_of(name, durable=True):
             raise IllegalStateError(
-                f"cannot unsubscribe from {name!r}: close its consumers, and acknowledge or commit their messages"
+                f"cannot unsubscribe from {name!r}: close its consumers, and acknowledge or commit their messages, "
+                "or recover or roll back if one has failed"
             )
         yield from self.wait_for_detaches(name)
         yield from connection.open()

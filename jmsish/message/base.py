@@ -42,7 +42,18 @@ _ACK_TYPE = "JMS_AMQP_ACK_TYPE"
 # Iteration omits JMS_AMQP_TYPED_ENCODING: it describes the body, so copying properties must not carry it over.
 _LISTED_PROPERTIES = tuple(name for name in _RESERVED_PROPERTIES if name != "JMS_AMQP_TYPED_ENCODING")
 
-_READ_ONLY = "the properties of a received message are read-only; call clear_properties() first"
+_READ_ONLY = (
+    "the properties of a received message are read-only, and clear_properties() deletes them all; "
+    "to send a copy with further properties, call send(message, properties={...}) on a MessageProducer or a template"
+)
+_READ_ONLY_BODY = (
+    "the body of a received message is read-only, as are its content_type and content_encoding; "
+    "clear_body() deletes all three, so save them first, and set them again afterwards"
+)
+_REDELIVERY_HINT = (
+    ": to have a message redelivered, receive it in a transacted session and call session.rollback(), "
+    "or in INDIVIDUAL mode and call session.recover()"
+)
 
 # The pickle format: each key, and the slot that holds its value. Slots may be renamed; keys must not change.
 _PICKLED_SLOTS = {
@@ -93,6 +104,9 @@ class Properties(MutableMapping[str, Any]):
         if name in _RESERVED_PROPERTIES:
             message._plain = False
             setattr(message, _RESERVED_PROPERTIES[name][0], self._check_reserved(name, value))
+            # The session warns if its mode ignores the property.
+            if name == _ACK_TYPE and message._ack_type not in (None, 1) and message._owner is not None:
+                message._owner.on_refusal_requested()
         else:
             message._properties[name] = property_value(value, name)
 
@@ -246,7 +260,7 @@ class Message:
             else:
                 hint = f": did you mean 'jms_{name}'?" if hasattr(Message, f"jms_{name}") else ""
                 if name in ("reject", "nack"):
-                    hint = ": to redeliver a message, call session.rollback() or session.recover()"
+                    hint = _REDELIVERY_HINT
                 raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
             setattr(self, name, value)
             return value
@@ -391,7 +405,7 @@ class Message:
 
     def _check_writable_body(self) -> None:
         if self._locked_body:
-            raise MessageNotWriteableError("the body of a received message is read-only; call clear_body() first")
+            raise MessageNotWriteableError(_READ_ONLY_BODY)
 
     def _outgoing_body(self) -> tuple[int, Any]:
         """Return the section code and value to send. Code 0 means no body."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from functools import lru_cache
 from unicodedata import category
 
@@ -12,10 +11,20 @@ KEYWORDS = frozenset({"NULL", "TRUE", "FALSE", "NOT", "AND", "OR", "BETWEEN", "L
 IDENTIFIER_START = frozenset({"Lu", "Ll", "Lt", "Lm", "Lo", "Nl", "Sc", "Pc"})
 IDENTIFIER_PART = IDENTIFIER_START | {"Nd", "Mn", "Mc", "Cf"}
 
-_HEADERS = frozenset(
-    {"JMSCorrelationID", "JMSDeliveryMode", "JMSDeliveryTime", "JMSDestination", "JMSExpiration", "JMSMessageID"}
-    | {"JMSPriority", "JMSRedelivered", "JMSReplyTo", "JMSTimestamp", "JMSType"}
-)
+# A send overwrites all headers but the first three (JMS 3.1, 3.4.11), so setting their attributes would have no effect.
+_HEADER_ADVICE = {
+    "JMSCorrelationID": "set the attribute jms_correlation_id instead",
+    "JMSReplyTo": "set the attribute jms_reply_to instead",
+    "JMSType": "set the attribute jms_type instead",
+    "JMSDeliveryMode": "pass delivery_mode= to send() instead",
+    "JMSDeliveryTime": "pass delivery_delay= to send() instead, in seconds from now",
+    "JMSDestination": "pass destination= to send() instead",
+    "JMSExpiration": "pass time_to_live= to send() instead, in seconds from now",
+    "JMSMessageID": "pass message_id= to send() instead",
+    "JMSPriority": "pass priority= to send() instead",
+    "JMSRedelivered": "the broker sets it, so give your property another name",
+    "JMSTimestamp": "send() sets it, so give your property another name",
+}
 _HINT = (
     "to allow it, connect with jms.validatePropertyNames=false "
     "(for a message not created by a session, set message.validate_property_names = False)"
@@ -26,9 +35,8 @@ _HINT = (
 def _find_problem(name: str, strict: bool) -> str | None:
     if not name:
         return "it is empty"
-    if name in _HEADERS:
-        attribute = "jms_" + re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name[3:]).lower()
-        return f"it is a header; set the attribute {attribute} instead"
+    if name in _HEADER_ADVICE:
+        return f"it is a header; {_HEADER_ADVICE[name]}"
     categories = [category(char) for char in name]
     if "Cs" in categories:
         return "it contains an unpaired surrogate"

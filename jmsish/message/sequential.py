@@ -49,4 +49,7 @@ class SequentialMessage(Message):
 
     def _check_writing(self) -> None:
         if not self._writing:
-            raise MessageNotWriteableError("the body is in read mode; call clear_body() before writing")
+            raise MessageNotWriteableError(
+                "the body is in read mode; clear_body() makes it writable but deletes it, "
+                "so save what you need first, and write it again afterwards"
+            )

@@ -26,6 +26,11 @@ UNKNOWN = Profile(name="unknown", title="an AMQP 1.0 broker")
 _NEEDS_JMS_MODE = "Azure Service Bus offers {} only in its Premium JMS mode, which jmsish does not support: {}"
 _USE_SUBSCRIPTION = "create a subscription in Azure and consume from Queue('TOPIC/Subscriptions/NAME')"
 
+_USE_INDIVIDUAL = (
+    "use an INDIVIDUAL session (acknowledge_mode=AcknowledgeMode.INDIVIDUAL), "
+    "and call message.acknowledge() after your sends"
+)
+_OR_RECOVER = "or session.recover() after a failure"
 _OR_DECLARE = "; or connect with declare=True (jms.declare=true in a URL)"
 _IN_ORDER = "{} delivers messages in arrival order, regardless of priority"
 
@@ -89,8 +94,7 @@ _ALL = (
         tested=True,
         title="RabbitMQ 4",
         lacks={
-            TRANSACTIONS: "RabbitMQ has no transactions over AMQP 1.0: use an acknowledge mode instead of "
-            "transacted=True",
+            TRANSACTIONS: f"RabbitMQ has no transactions over AMQP 1.0: {_USE_INDIVIDUAL}, {_OR_RECOVER}",
             SELECTORS: "RabbitMQ has no selectors on queues",
             BROWSING: "RabbitMQ cannot browse a queue: a browser would consume the messages; use `jmsish browse`",
             TOPIC_CONSUMERS: "RabbitMQ has no consumers on topics: declare a queue, bind it to the exchange amq.topic "
@@ -114,8 +118,7 @@ _ALL = (
         tested=True,
         title="RabbitMQ 3 with the AMQP 1.0 plugin",
         lacks={
-            TRANSACTIONS: "RabbitMQ has no transactions over AMQP 1.0: use an acknowledge mode instead of "
-            "transacted=True",
+            TRANSACTIONS: f"RabbitMQ has no transactions over AMQP 1.0: {_USE_INDIVIDUAL}, {_OR_RECOVER}",
             TEMPORARY: "RabbitMQ 3 has no temporary destinations over AMQP 1.0: declare a reply queue",
             SELECTORS: "RabbitMQ 3 has no selectors: it accepts every filter but applies none",
             BROWSING: "RabbitMQ cannot browse a queue: a browser would consume the messages",
@@ -159,7 +162,7 @@ _ALL = (
         name="ibmmq",
         title="IBM MQ",
         lacks={
-            TRANSACTIONS: "IBM MQ has no transactions over AMQP: use an acknowledge mode instead of transacted=True",
+            TRANSACTIONS: f"IBM MQ has no transactions over AMQP: {_USE_INDIVIDUAL}, or reconnect after a failure",
             SELECTORS: "IBM MQ has no selectors over AMQP",
             DELAY: "IBM MQ has no delayed delivery over AMQP: it would deliver immediately",
             MODIFIED: "IBM MQ answers the modified outcome with an error",
@@ -173,7 +176,7 @@ _ALL = (
         name="solace",
         title="Solace PubSub+",
         lacks={
-            TRANSACTIONS: "Solace has no transactions over AMQP: use an acknowledge mode instead of transacted=True",
+            TRANSACTIONS: f"Solace has no transactions over AMQP: {_USE_INDIVIDUAL}, {_OR_RECOVER}",
             DELAY: "Solace has no delayed delivery over AMQP: it would deliver immediately",
         },
         rejected="unknown",

@@ -107,7 +107,7 @@ class MessageConsumer(BaseConsumer, Closeable):
                 acknowledges automatically, the message stays first in line; otherwise it counts as received.
         """
         seconds = to_timeout(timeout)
-        reader = BodyReader(type, self._to_message)
+        reader = BodyReader(type, self._to_message, self._core.session.mode)
         with self._session._exclusive:
             self._check_no_listener()
             deadline = None if not seconds else self._session._driver.time() + seconds
