@@ -13,7 +13,7 @@ from jmsish._util.time import time_of_day
 from jmsish._version import VERSION
 from jmsish.client.connection import DESIRED_CAPABILITIES, ClientConnection
 from jmsish.client.failover import FailoverPolicy
-from jmsish.client.handshake import check_client_id
+from jmsish.client.login.handshake import check_client_id
 from jmsish.client.telemetry import resolve_telemetry
 from jmsish.client.vendors import VENDOR_TABLE
 from jmsish.drivers.transports.proxy import proxy_from_environment

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from functools import partial
 
 from jmsish._api.secrets import Secrets
-from jmsish.client.cbs import CbsClient, TokenFactory
 from jmsish.client.connection import ClientConnection
+from jmsish.client.login.cbs import CbsClient, TokenFactory
 from jmsish.drivers.transports.tcp import is_loopback
 from jmsish.drivers.transports.tls import client_context
 from jmsish.errors import ConnectionLostError, JMSSecurityError

@@ -16,8 +16,8 @@ from jmsish.cli.errors import CommandError
 from jmsish.cli.management import RESPONSE_SECONDS
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
-from jmsish.client.vendors.artemis_admin import ArtemisAdmin
-from jmsish.client.vendors.artemis_admin import ArtemisQueue as ArtemisQueue
+from jmsish.client.vendors.artemis.admin import ArtemisAdmin
+from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
 
 T = TypeVar("T")
 

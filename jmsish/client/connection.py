@@ -8,9 +8,8 @@ from concurrent.futures import Future
 from typing import Any
 
 from jmsish._util.real_time_deadline import RealTimeDeadline
-from jmsish.client import handshake, links
+from jmsish.client import links
 from jmsish.client.administration import Administration, OwnDeadline
-from jmsish.client.cbs import CbsClient
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delegation import Delegation
@@ -26,6 +25,8 @@ from jmsish.client.errors import (
 )
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.interfaces import CreditGranter
+from jmsish.client.login import handshake
+from jmsish.client.login.cbs import CbsClient
 from jmsish.client.operations import (
     CallbackQueue,
     Interrupted,

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from jmsish.client.second_login import find_second_login, is_refused_login
+from jmsish.client.login.second_login import find_second_login, is_refused_login
 from jmsish.errors import ConnectionLostError, InvalidClientIDError, JMSError, JMSSecurityError
 from jmsish.options import ConnectionTarget
 from jmsish.options.validators import INVALID_HOST_CHARACTER

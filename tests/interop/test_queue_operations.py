@@ -9,7 +9,7 @@ import pytest
 import jmsish
 from jmsish import QueueInfo, Topic
 from jmsish.cli.main import main
-from jmsish.client.vendors.artemis_settings import _SETTINGS
+from jmsish.client.vendors.artemis.settings import _SETTINGS
 from jmsish.client.vendors.rabbitmq.queues import QUORUM
 from tests.interop.support import TIMEOUT, on_brokers
 from tests.support.app import take_bodies, wait_for

@@ -4,7 +4,7 @@ import pytest
 
 from jmsish import AcknowledgeMode, MessageFormatError, OperationTimeoutError, Queue
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.vendors import artemis_order
+from jmsish.client.vendors.artemis import order
 from jmsish.codec.states import AmqpError
 from tests.support.protocol.racing_peer import RacingPeer
 
@@ -162,7 +162,7 @@ def test_listener_gets_its_failed_message_before_a_stranded_one():
 
 
 def test_long_transaction_is_redelivered_ahead_of_a_stranded_message(monkeypatch):
-    monkeypatch.setattr(artemis_order, "_MAX_RECORDED", 1)
+    monkeypatch.setattr(order, "_MAX_RECORDED", 1)
     peer, session, consumer = start(sent=4)
     receive(peer, consumer, 3)
     peer.script(drain=[1])

@@ -10,8 +10,8 @@ import pytest
 
 from jmsish._api.connect import engine_factory
 from jmsish._api.secrets import Secrets
-from jmsish.client.cbs import LIFETIME, CbsClient
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.login.cbs import LIFETIME, CbsClient
 from jmsish.client.producer import ClientProducer
 from jmsish.codec import NULL, encode, encode_described, encode_list, encode_map, encode_string
 from jmsish.codec.message.decoder import ReceivedMessage

@@ -2,8 +2,8 @@
 
 import pytest
 
-from jmsish.client.awaited import EXCERPT_BYTES, AwaitedMessages, excerpt
 from jmsish.client.redelivery import with_delivery_count
+from jmsish.client.vendors.artemis.awaited import EXCERPT_BYTES, AwaitedMessages, excerpt
 from jmsish.codec import encode, encode_described
 from tests.support.protocol.racing_peer import Entry
 

@@ -20,7 +20,7 @@ from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin, QueueInfo, in_use_error, missing_error
 from jmsish.client.queue_settings import RequestedSettings
 from jmsish.client.request_client import RequestClient
-from jmsish.client.vendors.artemis_settings import ArtemisSettings
+from jmsish.client.vendors.artemis.settings import ArtemisSettings
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.termini import Source, Target

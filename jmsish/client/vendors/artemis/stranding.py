@@ -18,7 +18,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.session import ClientSession
-from jmsish.client.vendors.artemis_peek import Deadlines, is_queue_empty
+from jmsish.client.vendors.artemis.peek import Deadlines, is_queue_empty
 from jmsish.errors import JMSError
 
 _QUIET_SECONDS = 0.5

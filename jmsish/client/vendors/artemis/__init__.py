@@ -1,12 +1,12 @@
-"""The workarounds for Artemis. `artemis_order` has those that span a session."""
+"""The workarounds for Artemis. `order` has those that span a session."""
 
 from __future__ import annotations
 
 from jmsish.client.connection import ClientConnection
 from jmsish.client.redelivery import Requeue
 from jmsish.client.vendor import Vendor
-from jmsish.client.vendors.artemis_admin import ArtemisAdmin
-from jmsish.client.vendors.artemis_order import ArtemisOrder
+from jmsish.client.vendors.artemis.admin import ArtemisAdmin
+from jmsish.client.vendors.artemis.order import ArtemisOrder
 
 
 class ConfirmDrains(Requeue):

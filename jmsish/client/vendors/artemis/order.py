@@ -1,13 +1,13 @@
 """Keeps a session's order on Artemis, where two races let a new message overtake returned ones.
 
-A drain can *strand* new messages on the link; see `artemis_stranding`. And a queue that has been empty delivers
+A drain can *strand* new messages on the link; see `stranding`. And a queue that has been empty delivers
 *directly*: it hands a new message straight to a consumer with credit. A rollback ends that mode, but a released or
 modified outcome does not, so a new message can land among the returned ones.
 
     When                                                The session
     another message arrives before the returned ones    looks ahead, until `AwaitedMessages` can choose
     a requeue leaves a consumer without credit          fetches from it up to a returned message, and releases all
-    a consumer without prefetch first recovers          fetches and releases one message; see `artemis_delay`
+    a consumer without prefetch first recovers          fetches and releases one message; see `delay`
     no message came as proof, and a sibling runs out    fetches from the idle consumer; see `IdleConsumers`
 """
 
@@ -18,14 +18,14 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 
-from jmsish.client.awaited import EXCERPT_BYTES, AwaitedMessages, excerpt
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import OrderKeeper
 from jmsish.client.session import ClientSession
-from jmsish.client.vendors.artemis_delay import DelayEvidence
-from jmsish.client.vendors.artemis_peek import Deadlines
-from jmsish.client.vendors.artemis_stranding import (
+from jmsish.client.vendors.artemis.awaited import EXCERPT_BYTES, AwaitedMessages, excerpt
+from jmsish.client.vendors.artemis.delay import DelayEvidence
+from jmsish.client.vendors.artemis.peek import Deadlines
+from jmsish.client.vendors.artemis.stranding import (
     IdleConsumers,
     fetch_until,
     max_stranded,
