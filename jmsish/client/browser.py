@@ -42,7 +42,7 @@ class ClientBrowser(ClientConsumer):
         """Do nothing, because a browser neither streams bodies nor redelivers."""
 
     def credit_window(self) -> int:
-        if self.closing or self.drain.future is not None:
+        if self.closing or self.drain.withholds_credit:
             return 0
         return min(self.prefetch, self._budget.max_messages) or 1
 

@@ -22,7 +22,7 @@ RETRY_SECONDS = 0.25
 
 
 class LinkDrain:
-    """The drain state of one consumer. The consumer grants no credit between `start` and `end`."""
+    """The drain state of one consumer."""
 
     def __init__(self, connection: ConnectionContext, round_trip: Callable[[], Future[None]] | None = None) -> None:
         self._connection = connection
@@ -30,6 +30,8 @@ class LinkDrain:
         self.link: Link | None = None
         self.future: Future[None] | None = None
         """Completes when the link is drained. None unless a drain has started and not yet ended."""
+        self.withholds_credit = False
+        """Whether the consumer's usual credit is suspended: from `start` or `withhold_credit` until `end`."""
         self.precedes_requeue = False
         """The consumer's unread messages will be released when the drain completes."""
         self.is_requested = False
@@ -82,13 +84,20 @@ class LinkDrain:
         self._expects_late_response = False
         return False
 
+    def withhold_credit(self) -> None:
+        """Suspend the consumer's usual credit until `end`, without a request to the broker."""
+        self.start(link=None)
+
     def start(self, link: Link | None, *, credit: int = 0) -> Future[None]:
         """Request a drain. It completes immediately if nothing can be in flight.
 
         The request itself raises the link's credit to at least `credit`.
         """
         future: Future[None] = StepFuture()
-        self.link, self.future, self.is_requested = link, future, False
+        self.link = link
+        self.future = future
+        self.is_requested = False
+        self.withholds_credit = True
         if link is None or not link.remote_attached:
             complete(future)
         elif credit or link.credit or _has_partial_delivery(link):
@@ -191,8 +200,9 @@ class LinkDrain:
 
     def end(self) -> None:
         """Allow credit again, whether or not the drain completed, and resume any other call that waits for it."""
-        future, self.future, self.link = self.future, None, None
-        self.precedes_requeue, self._stalled, self._caught_up = False, None, None
+        future = self.future
+        self.future = self.link = self._stalled = self._caught_up = None
+        self.withholds_credit = self.precedes_requeue = False
         complete(future)
 
     def fail(self, error: JMSError) -> None:

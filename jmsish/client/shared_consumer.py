@@ -403,7 +403,7 @@ class Distributor:
         largest = len(self._idle) + self.prefetch
         if link is None or link.credit + len(consumer.buffer) > largest - (largest >> 2):
             return
-        if self._exclusive is not None or self._is_making_unread or self.is_closed or consumer.drain.future is not None:
+        if self._exclusive is not None or self._is_making_unread or self.is_closed or consumer.drain.withholds_credit:
             return
         prefetch = consumer.redelivery.limit_prefetch(min(self.prefetch, self._budget.max_messages), False)
         window = self._limit_window(len(self._idle) + min(prefetch, self._room()))

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping, Sequence
 from struct import Struct
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from jmsish.codec import NULL
 from jmsish.codec.conditions import (
@@ -70,6 +70,13 @@ class LinkError(ProtocolError):
         self.link = link
 
 
+class EmptyDrain(NamedTuple):
+    """A drain in which the sender ran out of messages. Each advances the delivery-count, so no two are equal."""
+
+    delivery_count: int
+    unused_credit: int
+
+
 class Link(Endpoint):
     """A one-way route for messages between a source and a target."""
 
@@ -85,8 +92,7 @@ class Link(Endpoint):
         "discarded",
         "discarding",
         "drain",
-        "drain_advance",
-        "drain_end",
+        "empty_drain",
         "echo_requested",
         "fast_key",
         "fast_limit",
@@ -172,9 +178,8 @@ class Link(Endpoint):
         # Receiver: the highest value that `flow` has given `limit`. Transfers up to it are accepted, because the sender
         # may have used credit before it learned that the credit was revoked.
         self.granted = 0
-        # Receiver: the delivery-count after the last drain that left credit unused, and how much that was.
-        self.drain_end: int | None = None
-        self.drain_advance = 0
+        # Receiver: the last drain that left credit unused.
+        self.empty_drain: EmptyDrain | None = None
         # After a local detach, incoming transfers are dropped and their bytes counted.
         self.discarding = False
         self.discarded = 0
@@ -611,14 +616,20 @@ class Link(Endpoint):
         if advance > self.credit:
             self.limit = count  # The sender's count is authoritative, even beyond the credit granted.
         self.credit = max(self.credit - advance, 0)
-        self.drain_end, self.drain_advance = count, advance
+        self.empty_drain = EmptyDrain(count, advance)
+
+    def forget_empty_drain(self) -> None:
+        """Record that no transfer can still arrive for the credit that a drain has left unused."""
+        self.empty_drain = None
 
     @property
     def drained_credit(self) -> int:
         """The credit that a receiver's last drain left unused, less the transfers that have followed it."""
-        if self.drain_end is None:
+        drain = self.empty_drain
+        if drain is None:
             return 0
-        return max(self.drain_advance - ((self.delivery_count - self.drain_end) & _MASK), 0)
+        transfers = (self.delivery_count - drain.delivery_count) & _MASK
+        return max(drain.unused_credit - transfers, 0)
 
     def on_payload(self, delivery: Delivery, payload: bytes, more: bool, aborted: bool) -> None:
         """Add one frame's payload to an incoming delivery, and report the delivery if it is complete."""

@@ -76,7 +76,7 @@ def _repeat_credit(connection: ClientConnection) -> None:
         may_have_marker = consumer.is_durable or (consumer.drain.may_be_unread and not consumer.browsing)
         if not may_have_marker or link is None or not (link.attached and link.remote_attached):
             continue
-        is_draining = link.drain or consumer.drain.future is not None
+        is_draining = link.drain or consumer.drain.withholds_credit
         if link.credit > 0 and not (consumer.buffer or is_draining or consumer.closing) and link.current is None:
             link.flow(link.credit)
 

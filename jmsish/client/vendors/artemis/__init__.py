@@ -1,4 +1,28 @@
-"""The workarounds for Artemis. `order` has those that span a session."""
+"""Internal: the workarounds for Artemis. `admin` and `settings` serve the queue operations; the rest is the order rule.
+
+Two races in the broker let a new message overtake those that a session has just returned:
+
+    Stranding        While `ProtonServerSenderContext` gives up the credit of a drain, the queue can still assign a
+                     message to the link. That message is sent first when the link next gets credit, if it ever does.
+    Direct delivery  A queue that has been empty hands a new message straight to a consumer with credit. A rollback or a
+                     detach ends that mode (`QueueImpl.addSorted`), but an outcome does not (`QueueImpl.cancel`).
+
+So the session records what it returns. If another message arrives first, the consumer *looks ahead*: it fetches a
+bounded number of messages, and delivers a returned one first. A consumer that cannot do so later is *freed* at once:
+the session fetches from it until a returned message arrives as *proof* that nothing is stranded, and releases them all.
+
+    order      when to record, look ahead and free; start here
+    awaited    the record, and the choice of the next message
+    stranding  the fetch, and the idle consumers for which there was no proof
+    peek       a look at the queue that takes nothing from it
+    delay      whether a consumer without prefetch may release what it has fetched
+
+The rule must fetch as little as it can, because a release is not harmless. `QueueImpl.cancel` applies the queue's
+redelivery delay, and a last-value queue deletes the message.
+
+Every tested release races: 2.40.0, 2.56.0 and 2.58.0. The acceptor's `directDeliver=false` does not replace the rule.
+The rule can go when `tox -e order` passes on the oldest supported release without `order_keeper` and `on_tick` below.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +30,7 @@ from jmsish.client.connection import ClientConnection
 from jmsish.client.redelivery import Requeue
 from jmsish.client.vendor import Vendor
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
-from jmsish.client.vendors.artemis.order import ArtemisOrder
+from jmsish.client.vendors.artemis.order import LARGE_MESSAGE_BYTES, ArtemisOrder
 
 
 class ConfirmDrains(Requeue):
@@ -45,7 +69,7 @@ VENDOR = Vendor(
     queue_admin=ArtemisAdmin,
     answers_pipelined_close=False,
     limits_deliveries=True,
-    max_counted_bytes=102_400,
+    max_counted_bytes=LARGE_MESSAGE_BYTES,
     stalls_on_groups=True,
     shares_commits=True,
     refuses_before_rollback=True,

@@ -1,14 +1,10 @@
-"""Keeps a session's order on Artemis, where two races let a new message overtake returned ones.
+"""Decides when a session on Artemis records, looks ahead and frees. The package's overview explains these terms.
 
-A drain can *strand* new messages on the link; see `stranding`. And a queue that has been empty delivers
-*directly*: it hands a new message straight to a consumer with credit. A rollback ends that mode, but a released or
-modified outcome does not, so a new message can land among the returned ones.
-
-    When                                                The session
-    another message arrives before the returned ones    looks ahead, until `AwaitedMessages` can choose
-    a requeue leaves a consumer without credit          fetches from it up to a returned message, and releases all
-    a consumer without prefetch first recovers          fetches and releases one message; see `delay`
-    no message came as proof, and a sibling runs out    fetches from the idle consumer; see `IdleConsumers`
+When                                                The session
+another message arrives before the returned ones    looks ahead, until `AwaitedMessages` can choose
+a requeue leaves a consumer without credit          fetches from it up to a returned message, and releases all
+a consumer without prefetch first recovers          fetches and releases one message; see `delay`
+no message came as proof, and a sibling runs out    fetches from the idle consumer; see `IdleConsumers`
 """
 
 from __future__ import annotations
@@ -32,20 +28,29 @@ from jmsish.client.vendors.artemis.stranding import (
     withhold_credit,
 )
 from jmsish.engine.delivery import Delivery
+from jmsish.engine.link import EmptyDrain
 from jmsish.errors import JMSError, OperationTimeoutError
 
+LARGE_MESSAGE_BYTES = 102_400
+"""The default of the acceptor's `amqpMinLargeMessageSize`. A larger message has no delivery count."""
+_UNCOUNTED_BYTES = LARGE_MESSAGE_BYTES * 7 // 8
+"""The same with a margin, because the broker measures a message as it was sent, and can deliver it with less."""
+
+# These two only bound the memory, and are chosen freely.
 _MAX_SOURCES = 8
 """The number of queues above which the session forgets what it has returned to those that it no longer reads."""
 _MAX_RECORDED = 1000
 """After this many messages in a transaction, the delivery counts of the others must show that they were returned."""
-_UNCOUNTED_BYTES = 90_000
-"""A little less than the size above which Artemis sends no delivery count."""
-_MIN_DIRECT, _MAX_DIRECT = 2, 64
-"""How many direct deliveries in a row are allowed for. Each needs credit, so the number grows with the prefetch."""
+
+# The broker sets no limit to either race, so these are chosen margins, which `tox -e order` checks.
+_MIN_DIRECT = 2
+"""How many direct deliveries in a row are allowed for, besides one for each credit of the prefetch."""
+_MAX_DIRECT = 64
+"""The most that are allowed for, because a longer look ahead would take messages from other consumers."""
 _DIRECT_WITHOUT_PREFETCH = 7
-"""The same without prefetch, where each of the first fetches has so little credit that a new message can use it up."""
+"""The same without prefetch. Three were seen on Artemis 2.58, and one more doubling of the fetch covers seven."""
 _MAX_PASSES = 4
-"""How often a requeue fetches from an idle consumer, if each fetch may have stranded another message."""
+"""How often a requeue frees a consumer. Each further pass needs the race to have happened again."""
 
 _Message = tuple[ClientConsumer, bytes]
 
@@ -61,8 +66,8 @@ class ArtemisOrder(OrderKeeper):
         self._received: list[_Message] = []
         self._last_received: dict[ClientConsumer, bytes] = {}
         self._rolled_back: list[_Message] = []
-        self._unanswered: tuple[AwaitedMessages, int | None] | None = None
-        """What the latest look ahead was for, and its link's `drain_end`, if it has timed out."""
+        self._unanswered: tuple[AwaitedMessages, EmptyDrain | None] | None = None
+        """What the latest look ahead was for, and its link's `empty_drain`, if it has timed out."""
         self._delay = DelayEvidence()
         self._has_recovered = False
         """Whether the latest return included a failed message."""
@@ -146,30 +151,45 @@ class ArtemisOrder(OrderKeeper):
             must_fetch, has_returned = False, consumer.source_key in self._awaited
             # If nothing was returned, the first arrival goes back to serve as the next pass's proof.
             limit = max(link.drained_credit, 1) if has_returned else 1
-            drain_end = link.drain_end
+            empty_drain = link.empty_drain
             try:
                 yield from fetch_until(consumer, has_proof, limit, lambda: deadline)
                 if has_returned and not consumer.prefetch:
                     self._delay.on_tested(consumer, has_proof())
                 if not buffer:
                     return
-                if link.drain_end == drain_end and has_proof():
-                    link.drain_end = None
+                if link.empty_drain == empty_drain and has_proof():
+                    link.forget_empty_drain()
             finally:
                 if buffer:
                     self._session.deliveries.return_to_broker([consumer])
 
     def _must_free(self, consumer: ClientConsumer, requeued: Sequence[ClientConsumer]) -> bool:
-        """Return whether the consumer's next credit may never come, or it cannot look ahead when that does."""
+        """Return whether the consumer's next credit may never come, or it cannot look ahead when that does.
+
+        The first row that fits applies:
+
+            The consumer                          Freed  Because
+            is a browser, or has lost its link    no     nothing is stranded
+            closes, with no new drain or return   no     a fetch would take a good message from a backlog
+            is already watched as idle            no     `IdleConsumers` decides when to fetch
+            closes, and no other has its queue    no     its messages end with its subscription
+            closes, and detaches at once          no     the detach requeues the stranded messages in order
+            closes, and stays attached            yes    it gets no more credit
+            follows a closed one in this requeue  yes    it can hold an older message than that one has just returned
+            has a sibling                         yes    it gets credit only on demand
+            streams bodies                        yes    it cannot look past a streamed message
+            has no prefetch                       yes    it may not keep what a look ahead fetches
+            is any other                          no     its next credit follows at once
+        """
         if consumer.browsing or consumer.link_replaced or consumer.link is None:
             return False
-        # A backlog may have formed since an earlier drain, and a fetch would take a good message from it.
         is_drain_old = consumer.closing and not consumer.drain.is_requested and consumer.source_key not in self._awaited
         if is_drain_old or self._idle.is_idle(consumer):
             return False
-        if consumer.closing:  # If its link is about to detach, Artemis requeues the stranded messages in order.
-            return bool(consumer.unsettled or consumer.in_transaction) and consumer.source_key is not consumer
-        # What is stranded here can be older than what a fetch from a closed predecessor has brought and returned.
+        if consumer.closing:
+            has_private_queue = consumer.source_key is consumer
+            return not has_private_queue and bool(consumer.unsettled or consumer.in_transaction)
         if any(each.closed and each.source_key == consumer.source_key for each in requeued):
             return True
         return not consumer.prefetch or self._session.has_sibling(consumer) or bool(consumer.link.stream_threshold)
@@ -222,9 +242,9 @@ class ArtemisOrder(OrderKeeper):
         assert link is not None
         unanswered, self._unanswered = self._unanswered, None
         # Otherwise, a broker that is slower than every receive's timeout would stop the consumer.
-        has_late_answer = unanswered is not None and unanswered[0] is awaited and unanswered[1] != link.drain_end
+        has_late_answer = unanswered is not None and unanswered[0] is awaited and unanswered[1] != link.empty_drain
         is_harmful = not (consumer.prefetch or self._delay.allows_look_ahead(consumer, awaited.max_stranded))
-        if has_late_answer or is_harmful or consumer.drain.future is not None:
+        if has_late_answer or is_harmful or consumer.drain.withholds_credit:
             del self._awaited[consumer.source_key]
             return
 
@@ -238,7 +258,7 @@ class ArtemisOrder(OrderKeeper):
             try:
                 yield from fetch_until(consumer, is_found, limit, deadlines)
             except OperationTimeoutError:
-                self._unanswered = (awaited, link.drain_end)
+                self._unanswered = (awaited, link.empty_drain)
                 raise
             if consumer.link is not link or consumer.closing:
                 return

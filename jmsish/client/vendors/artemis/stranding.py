@@ -19,8 +19,10 @@ from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.session import ClientSession
 from jmsish.client.vendors.artemis.peek import Deadlines, is_queue_empty
+from jmsish.engine.link import EmptyDrain
 from jmsish.errors import JMSError
 
+# The times are chosen, not measured. Shorter ones free a stranded message sooner, but meet a new message more often.
 _QUIET_SECONDS = 0.5
 """How long a queue must have had no message for the session before a fetch from an idle consumer."""
 _INTERVAL_GROWTH = 4
@@ -28,7 +30,10 @@ _INTERVAL_GROWTH = 4
 _POLL_IDLE_SECONDS = 1.0
 """A consumer that has polled for itself counts as idle after this time."""
 _FETCHES_AFTER_EMPTY = 2
-"""How many more messages are fetched after a drain has left credit unused, in case it was answered too early."""
+"""How many more messages are fetched after a drain has left credit unused, in case it was answered too early.
+
+An early answer strands one queued message at most for each credit. Two is a chosen margin for the first, small fetches.
+"""
 
 
 def max_stranded(consumer: ClientConsumer) -> int:
@@ -39,7 +44,7 @@ def max_stranded(consumer: ClientConsumer) -> int:
 @contextmanager
 def withhold_credit(consumer: ClientConsumer) -> Iterator[None]:
     """Suspend a consumer's usual credit, as a requeue does."""
-    consumer.drain.start(None)
+    consumer.drain.withhold_credit()
     try:
         yield
     finally:
@@ -58,7 +63,7 @@ def fetch_until(
         return
 
     def has_ended() -> bool:
-        return consumer.link is not link or not link.attached or drain.future is None
+        return consumer.link is not link or not link.attached or not drain.withholds_credit
 
     def drain_link() -> Procedure[bool]:
         if not has_ended():
@@ -72,17 +77,17 @@ def fetch_until(
         yield consumer.session.round_trip(), deadlines()
 
     while len(buffer) < limit and not has_ended() and not is_found():
-        count, drain_end = len(buffer), link.drain_end
+        count, empty_drain = len(buffer), link.empty_drain
         if not (yield from drain.fetch(drain_link, catch_up)):
             return
-        if link.drain_end != drain_end:
+        if link.empty_drain != empty_drain:
             limit = min(limit, len(buffer) + _FETCHES_AFTER_EMPTY)
 
 
 @dataclass(slots=True)
 class _Watch:
-    drain_end: int | None
-    """Identifies the drain that may have stranded a message."""
+    empty_drain: EmptyDrain | None
+    """The drain that may have stranded a message."""
     due: float
     serves_poll: bool
     """Whether a receive that is about to return nothing fetches before `due`. That holds for the first fetch only."""
@@ -108,12 +113,12 @@ class IdleConsumers:
         """Start to watch a consumer after its drain."""
         if consumer.link is not None and max_stranded(consumer) and not self.is_idle(consumer):
             due = self._session.connection.now + (_POLL_IDLE_SECONDS if has_polled else _QUIET_SECONDS)
-            self.watched[consumer] = _Watch(consumer.link.drain_end, due, serves_poll=not has_polled)
+            self.watched[consumer] = _Watch(consumer.link.empty_drain, due, serves_poll=not has_polled)
 
     def is_idle(self, consumer: ClientConsumer) -> bool:
         """Return whether a consumer is watched, and has not been drained again since."""
         watch, link = self.watched.get(consumer), consumer.link
-        return watch is not None and link is not None and link.drain_end == watch.drain_end
+        return watch is not None and link is not None and link.empty_drain == watch.empty_drain
 
     def list_closed(self, reader: ClientConsumer) -> list[ClientConsumer]:
         """Return the consumers whose detach will free their stranded messages."""
@@ -142,9 +147,9 @@ class IdleConsumers:
         idle = []
         for consumer, watch in list(self.watched.items()):
             link = consumer.link
-            if consumer.drain.future is not None:
+            if consumer.drain.withholds_credit:
                 continue
-            if link is None or link.credit or link.drain_end != watch.drain_end or not link.drained_credit:
+            if link is None or link.credit or link.empty_drain != watch.empty_drain or not link.drained_credit:
                 del self.watched[consumer]
             elif consumer is not reader and consumer.source_key == reader.source_key and _covers(reader, consumer):
                 idle.append(consumer)
@@ -174,14 +179,14 @@ class IdleConsumers:
 
 def _fetch_one(consumer: ClientConsumer, watch: _Watch, deadlines: Deadlines) -> Procedure[bool]:
     link = consumer.link
-    if link is None or consumer.drain.future is not None:
+    if link is None or consumer.drain.withholds_credit:
         return False
     with withhold_credit(consumer):
         consumer.drain.precedes_requeue = True
         try:
             yield from fetch_until(consumer, lambda: False, 1, deadlines)
         finally:
-            watch.drain_end = link.drain_end
+            watch.empty_drain = link.empty_drain
     return bool(consumer.buffer)
 
 
