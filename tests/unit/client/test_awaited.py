@@ -88,15 +88,3 @@ def test_unreadable_message_is_recognised(garbage):
     awaited = AwaitedMessages()
     awaited.add([], [garbage])
     assert awaited.choose([*parse("1"), garbage]) == 1
-
-
-def test_released_messages_that_come_back_in_order_need_no_fingerprints(monkeypatch):
-    awaited = AwaitedMessages()
-    awaited.add(parse("1"), parse("2"))
-    awaited.remove(*parse("1*"))
-    awaited.add([], parse("2 3"))
-    monkeypatch.delattr(AwaitedMessages, "_fingerprint")
-    for buffer in (parse("2 3 4 5"), parse("3"), parse("4 5 6")):
-        awaited.add([], buffer)
-        assert awaited.choose(buffer) == 0
-        assert awaited.remove(buffer[0])

@@ -20,7 +20,7 @@ awaited message can be coming, and drops the record.
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Iterable
 
 from jmsish.client.redelivery import priority_of
@@ -28,11 +28,12 @@ from jmsish.codec import DecodeError
 from jmsish.codec.message import CREATION_TIME, bare_offset, delivery_count_of, peek_properties
 from jmsish.codec.message.sections import APPLICATION_PROPERTIES, offset_after
 
-# A fingerprint covers both ends of the bare message. Its ID and timestamp, if any, are at the start.
-_HEAD_BYTES, _TAIL_BYTES = 1024, 256
+# A fingerprint covers both ends of the bare message. Its ID and timestamp, if any, are at the start. The sizes are
+# chosen to cover the usual properties, at a cost that does not grow with the body.
+_HEAD_BYTES = 1024
+_TAIL_BYTES = 256
 EXCERPT_BYTES = 4096
 """The most that is needed of a message to recognise it. That leaves room for its annotations."""
-_MAX_VERBATIM_BYTES = 4 << 20
 
 
 class AwaitedMessages:
@@ -50,11 +51,6 @@ class AwaitedMessages:
         self.selectors: set[str | None] = set()
         """Those of the consumers that returned the messages. Under another one, older messages rightly come first."""
         self._ignores_bodies = ignores_bodies
-        self._verbatim: deque[bytes] = deque()
-        """Stands in for the other fields while only released messages are awaited, and they come back in order.
-
-        That saves the fingerprints of a whole buffer for each commit that releases it.
-        """
         self._awaited: Counter[int] = Counter()
         """The fingerprints, in the order in which the messages are due. Equal messages share an entry."""
         self._missing: set[int] = set()
@@ -63,38 +59,11 @@ class AwaitedMessages:
         self._creation_time: int | None = None
 
     def __bool__(self) -> bool:
-        return bool(self._verbatim or self._awaited)
+        return bool(self._awaited)
 
     def add(self, failed: list[bytes], unread: list[bytes], max_stranded: int = 0) -> None:
         """Record a return. The application has received the `failed` messages, so they precede all others."""
         self.max_stranded = max_stranded
-        may_be_verbatim = not failed and sum(map(len, unread)) <= _MAX_VERBATIM_BYTES
-        if may_be_verbatim and not self._awaited:
-            earlier = list(self._verbatim)
-            if unread[: len(earlier)] == earlier:
-                self._verbatim = deque(unread)
-                return
-            if earlier[: len(unread)] == unread and not max_stranded:
-                return
-        self._index_verbatim()
-        if self._index(failed, unread) and may_be_verbatim:
-            self._awaited.clear()
-            self._verbatim = deque(unread)
-
-    def _is_next_verbatim(self, message: bytes) -> bool:
-        """Return whether a message has come back as expected. If not, the fingerprints are ready for use."""
-        if self._verbatim and self._verbatim[0] == message:
-            return True
-        self._index_verbatim()
-        return False
-
-    def _index_verbatim(self) -> None:
-        if self._verbatim:
-            self._index([], list(self._verbatim))
-            self._verbatim.clear()
-
-    def _index(self, failed: list[bytes], unread: list[bytes]) -> bool:
-        """Add the fingerprints of a return. Return whether just its unread messages are awaited, in their order."""
         returned = [*failed, *unread]
         if returned and (failed or not self._awaited):
             self._creation_time = _read_creation_time(returned[0])
@@ -106,18 +75,13 @@ class AwaitedMessages:
         # A union, because an unread message may have come back from an earlier return.
         awaited.update(self._awaited | released)
         self._awaited = awaited
-        return list(awaited.items()) == list(released.items())
 
     def put_back(self, message: bytes) -> None:
         """Await a message that was taken from the buffer, and is first in it again."""
-        self._index_verbatim()
         self._awaited = Counter([self._fingerprint(message)]) + self._awaited
 
     def remove(self, message: bytes) -> bool:
         """Record that a message has left the buffer, and return whether it was awaited."""
-        if self._is_next_verbatim(message):
-            self._verbatim.popleft()
-            return True
         key = self._fingerprint(message)
         if key not in self._awaited:
             return False
@@ -130,8 +94,6 @@ class AwaitedMessages:
 
     def is_from_latest_return(self, message: bytes) -> bool:
         """Return whether a message went back after the last drain. Whatever that has stranded arrives before it."""
-        if self._is_next_verbatim(message):
-            return True
         key = self._fingerprint(message)
         return key in self._awaited and key not in self._missing
 
@@ -148,8 +110,6 @@ class AwaitedMessages:
 
     def _is_in_order(self, message: bytes) -> bool:
         """Return whether no awaited message that belongs before this one can arrive after it."""
-        if self._is_next_verbatim(message):
-            return True
         key = self._fingerprint(message)
         if key not in self._awaited:
             return _has_failed(message)
