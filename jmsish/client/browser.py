@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Any
 
-from jmsish.client.consumer import ClientConsumer, message_hash
+from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
+from jmsish.codec import DecodeError
+from jmsish.codec.message import split_header
 from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
 from jmsish.engine.link import Link
@@ -82,3 +84,11 @@ class ClientBrowser(ClientConsumer):
         """Close without waiting for the broker. A browser has nothing to release."""
         if not self.closed:
             self.abandon()
+
+
+def message_hash(delivery: Delivery) -> int:
+    """Hash the message without its header, which changes on redelivery."""
+    try:
+        return hash(delivery.payload[split_header(delivery.payload)[1] :])
+    except DecodeError:  # Received with `include_unreadable`.
+        return hash(delivery.payload)

@@ -30,7 +30,7 @@ from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
 from jmsish.codec import DecodeError
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
-from jmsish.codec.message import Reader, delivery_count_of, split_header
+from jmsish.codec.message import Reader, delivery_count_of
 from jmsish.codec.states import RELEASED, AmqpError
 from jmsish.destination import Destination, wire_name
 from jmsish.engine.delivery import Delivery
@@ -85,8 +85,6 @@ class ClientConsumer(LinkOwner):
         self.set_destination(connection.temporary.current(destination))
         self.include_unreadable = False
         """Whether to deliver a message that cannot be decoded as a `BytesMessage` with its raw encoding."""
-        self.polls_broker = True
-        """Whether a receive that does not wait asks the broker if the buffer is empty, which takes a round trip."""
 
         self.queue_address: str | None = None
         """The address of the queue that stands in for the topic, if the connection's `Provisioner` has provided one."""
@@ -235,7 +233,7 @@ class ClientConsumer(LinkOwner):
 
     def credit_window(self) -> int:
         """Return how many messages may currently be buffered or in flight."""
-        if self.closing or self.drain.future is not None:
+        if self.closing or self.drain.withholds_credit:
             return 0
         prefetch = self.prefetch
         if prefetch > self._budget.max_messages:  # Faster than min(), and this runs for every message.
@@ -279,7 +277,7 @@ class ClientConsumer(LinkOwner):
     def ask_for(self, count: int) -> None:
         """Grant credit once for messages that will be received at once, so that only `prefetch_bytes` limits it."""
         link = self.link
-        if link is None or link is not self._prepared_link or self.closing or self.drain.future is not None:
+        if link is None or link is not self._prepared_link or self.closing or self.drain.withholds_credit:
             return
         credit = min(count, self._budget.max_messages if self.check_delivery is None else 1) - len(self.buffer)
         if credit > link.credit:
@@ -287,7 +285,7 @@ class ClientConsumer(LinkOwner):
             link.flow(credit)
 
     def on_credit(self) -> None:
-        if self.drain.future is None:
+        if not self.drain.withholds_credit:
             self.replenish()  # The response to a cancelled drain may have used up credit that is still needed.
         else:
             self.drain.update(self.link)
@@ -329,7 +327,7 @@ class ClientConsumer(LinkOwner):
             delivery.link.session.forget(delivery)  # The link has ended, so the broker keeps the message.
             self.count_presettled([delivery])
             return
-        if self.closed and self.drain.future is None:
+        if self.closed and not self.drain.withholds_credit:
             self.count_presettled([delivery])
             self.session.deliveries.send_outcome(delivery, RELEASED)
             return
@@ -353,7 +351,7 @@ class ClientConsumer(LinkOwner):
             self.wake_receiver()
         if self.listening:
             self.session.schedule_listener(self)
-        if self.drain.future is not None:
+        if self.drain.withholds_credit:
             self.drain.update(self.link)
         elif self._is_idle and not self._wants_message:
             self._release_unwanted()
@@ -495,16 +493,10 @@ class ClientConsumer(LinkOwner):
         `read`, if given, is called on the message before it counts as delivered.
         """
         receive = self._receive(deadline, wait, read)
-        return receive if self.prefetch or not (wait or self.polls_broker) else self._receive_on_demand(receive)
+        return receive if self.prefetch else self._receive_on_demand(receive)
 
     def _receive(self, deadline: float | None, wait: bool, read: ReadBody | None) -> Procedure[Delivery | None]:
         session, connection = self.session, self.session.connection
-        if not (wait or self.polls_broker):
-            session.check()
-            self.check()
-            session.end_streamed_body()
-            is_deliverable = session.is_ready and connection.started and not self.closing
-            return self._deliver_next(read) if is_deliverable else None
         # Testing `is_ready` first, here and in the loop, avoids creating a generator in the usual case.
         if not (wait and session.is_ready) and not (yield from self._wait_ready(deadline, wait)):
             return None
@@ -727,7 +719,7 @@ class ClientConsumer(LinkOwner):
         if self.prefetch or self.browsing or self.closing or link is None or self._wants_message:
             return
         self._is_idle = True
-        if link.credit > 0 and link.attached and not link.drain and self.drain.future is None:
+        if link.credit > 0 and link.attached and not link.drain and not self.drain.withholds_credit:
             self.drain.request(link)
         self._release_unwanted()
 
@@ -746,7 +738,7 @@ class ClientConsumer(LinkOwner):
         if round_trip is not self._release_after or not self._is_idle or self._wants_message:
             return
         # A pre-settled message would be lost, and a streamed one could be released only after its last frame.
-        if self.drain.future is None and all(each.complete and not each.remote_settled for each in self.buffer):
+        if not self.drain.withholds_credit and all(each.complete and not each.remote_settled for each in self.buffer):
             self.link_replaced = False
             self.session.deliveries.return_to_broker([self])
 
@@ -890,7 +882,7 @@ class ClientConsumer(LinkOwner):
         """Detach a closed consumer, unless a drain, an unsettled delivery or a transaction still needs its link."""
         if not self.closed or self.link is None or not self.link.attached:
             return
-        if self.drain.future is None and not self.unsettled and not self.in_transaction:
+        if not self.drain.withholds_credit and not self.unsettled and not self.in_transaction:
             self.detach()
 
     def detach(self, *, is_awaited: bool = True) -> None:
@@ -916,11 +908,3 @@ def _insert_by_priority(buffer: deque[Delivery], delivery: Delivery) -> None:
     while index and priority_of(buffer[index - 1].payload) < priority:
         index -= 1
     buffer.insert(index, delivery)
-
-
-def message_hash(delivery: Delivery) -> int:
-    """Hash the message without its header, which changes on redelivery."""
-    try:
-        return hash(delivery.payload[split_header(delivery.payload)[1] :])
-    except DecodeError:  # Received with `include_unreadable`.
-        return hash(delivery.payload)

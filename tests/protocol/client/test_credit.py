@@ -237,18 +237,6 @@ def test_raising_the_prefetch_grants_credit() -> None:
     assert len(consumer.buffer) == 8
 
 
-@pytest.mark.parametrize("prefetch", [0, 1])
-def test_a_consumer_that_does_not_poll_takes_only_what_has_arrived(prefetch: int) -> None:
-    peer = Peer()
-    consumer = peer.consumer(peer.session(AUTO), prefetch=prefetch)
-    consumer.polls_broker = False
-    peer.take_log()
-    assert peer.run(consumer.receive(None, wait=False)) is None
-    assert flows(peer) == []
-    peer.enqueue(1)
-    assert (peer.run(consumer.receive(None, wait=False)) is not None) == bool(prefetch)
-
-
 def test_a_timed_out_receive_waits_only_briefly_for_a_silent_broker() -> None:
     peer = Peer()
     consumer = peer.consumer(peer.session(AUTO), prefetch=0)
