@@ -403,7 +403,7 @@ class ClientConsumer(LinkOwner):
         elif not (self.browsing or self.failure):
             text = (
                 f"the broker took back a message on {self.destination} before it was acknowledged, and will deliver it "
-                "again: acknowledge sooner, or increase the broker's consumer timeout"
+                "again: finish each message sooner, or increase the broker's consumer timeout"
             )
             connection.report(JMSError(text, scope="delivery"), warning=text)
 
@@ -891,7 +891,7 @@ class ClientConsumer(LinkOwner):
             # Closing the link would delete a durable subscription.
             self._detach_link(self.link, closed=not self.is_durable, is_awaited=is_awaited)
             if self.in_transaction:  # Only a new consumer of the same subscription forces this.
-                text = f"{self.subscription} was reopened before its messages were committed: commit first"
+                text = f"{self.subscription} was reopened before its messages were committed: commit or roll back first"
                 self._prevent_partial_commit(JMSError(text, scope="transaction"))
             if self.subscription is not None:
                 subscriptions.track_detach(self.subscription, self.ended)
