@@ -1,7 +1,7 @@
 """A pool of asyncio tasks, each with its own transacted session.
 
-A failed job is rolled back and redelivered to any free task. The pool stops by cancellation, which is safe: a cancelled
-receive consumes no message.
+A failed job is rolled back and redelivered to any free task, and is dead-lettered after three attempts. The pool stops
+by cancellation, which is safe: a cancelled receive consumes no message.
 
 Usage: python examples/asyncio_workers.py [amqp://host]
 """
@@ -16,6 +16,7 @@ import jmsish.aio
 
 JOBS = 30
 WORKERS = 3
+MAX_ATTEMPTS = 3
 
 
 class TemporaryError(Exception):
@@ -31,32 +32,51 @@ async def resize(job: str, attempt: int) -> str:
 
 async def worker(connection: jmsish.aio.Connection, run: str, done: asyncio.Semaphore) -> None:
     async with await connection.create_session(transacted=True) as session:
-        jobs = await session.create_consumer(session.create_queue(f"{run}.jobs"))
-        results = await session.create_producer(session.create_queue(f"{run}.results"))
+        # A lost connection would count as a delivery of every prefetched job.
+        jobs = await session.create_consumer(f"{run}.jobs", prefetch=0)
+        results = await session.create_producer(f"{run}.results")
+        dead_letters = await session.create_producer(f"{run}.dead")
         async for message in jobs:
             try:
                 async with session.transaction():
-                    await results.send(await resize(message.body, message.delivery_count))
-            except TemporaryError as error:
-                print(f"  rolled back: {error}")
+                    if message.delivery_count > MAX_ATTEMPTS:
+                        await dead_letters.send(message, message_id=message.jms_message_id)
+                    else:
+                        await results.send(await resize(message.body, message.delivery_count))
+            except Exception as error:
+                print(f"  failed: {error!r}")
             else:
                 done.release()
 
 
+async def run_pool(connection: jmsish.aio.Connection, run: str, job_count: int) -> None:
+    """Run the workers until the jobs are done. Raise the error that ends a worker, such as a lost connection."""
+    done = asyncio.Semaphore(0)
+
+    async def wait_for_jobs() -> None:
+        for _ in range(job_count):
+            await asyncio.wait_for(done.acquire(), 10)
+
+    tasks = [asyncio.create_task(worker(connection, run, done), name=f"worker {n}") for n in range(WORKERS)]
+    tasks.append(asyncio.create_task(wait_for_jobs()))
+    try:
+        ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in ended:
+            task.result()
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+
 async def demonstrate(url: str) -> None:
     run = f"pool-{uuid.uuid4().hex[:8]}"
-    done = asyncio.Semaphore(0)
-    async with jmsish.aio.connect(url, prefetch=2) as connection:
+    async with jmsish.aio.connect(url) as connection:
         session = await connection.create_session()
         producer = await session.create_producer(session.create_queue(f"{run}.jobs"))
         for number in range(1, JOBS + 1):
             await producer.send(f"job {number}")
-        pool = [asyncio.create_task(worker(connection, run, done), name=f"worker {n}") for n in range(WORKERS)]
-        for _ in range(JOBS):
-            await asyncio.wait_for(done.acquire(), 10)
-        for task in pool:
-            task.cancel()
-        await asyncio.gather(*pool, return_exceptions=True)
+        await run_pool(connection, run, JOBS)
         lines = await read_results(session, f"{run}.results")
     numbers = sorted(int(line.split()[1]) for line in lines)
     assert numbers == list(range(1, JOBS + 1)), "each job has one result"

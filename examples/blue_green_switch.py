@@ -98,12 +98,14 @@ def consume(
     stopping: threading.Event,
 ) -> None:
     with jmsish.connect(url) as connection:
-        consumer = connection.create_session().create_consumer(jmsish.Queue(topology.queues[colour]))
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.INDIVIDUAL)
+        consumer = session.create_consumer(jmsish.Queue(topology.queues[colour]))
         while not stopping.is_set():
             message = consumer.receive(timeout=0.1)
             if message is not None:
                 body = message.body
                 received.append(ReceivedOrder(colour, body["shop"], body["number"], body["sent"]))
+                message.acknowledge()
                 progress.release()
 
 

@@ -15,6 +15,7 @@ import jmsish
 from jmsish import AcknowledgeMode, JMSContext, Queue
 
 ORDERS = ["soup", "steak", "salad", "ice"]
+MAX_ATTEMPTS = 3
 
 
 class CookingError(Exception):
@@ -29,22 +30,20 @@ def order(context: JMSContext, kitchen: Queue) -> None:
 
 
 def cook(context: JMSContext, kitchen: Queue, counter: Queue) -> None:
-    """Receive each order and send its dish in one transaction."""
+    """Receive each order and send its dish in one transaction. Dead-letter an order that keeps failing."""
     dishes = context.create_consumer(kitchen, "table = 7")
     chef = context.create_producer()
-    served = 0
-    while served < len(ORDERS):
+    while (message := dishes.receive(timeout=1)) is not None:
         try:
             with context.transaction():
-                message = dishes.receive(timeout=5)
-                assert message is not None
-                chef.send(counter, {"dish": message.body, "attempt": message.delivery_count})
-                if message.body == "steak" and not message.jms_redelivered:
-                    raise CookingError("steak")
-        except CookingError as error:
-            print(f"  rolled back: {error}")
-        else:
-            served += 1
+                if message.delivery_count > MAX_ATTEMPTS:
+                    chef.send(Queue(f"{kitchen.name}.dead"), message)
+                else:
+                    chef.send(counter, {"dish": message.body, "attempt": message.delivery_count})
+                    if message.body == "steak" and not message.jms_redelivered:
+                        raise CookingError("steak")
+        except Exception as error:
+            print(f"  failed: {error!r}")
 
 
 def serve(context: JMSContext, counter: Queue) -> list[tuple[str, int]]:

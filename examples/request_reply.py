@@ -15,10 +15,11 @@ import uuid
 import jmsish
 
 RATES = {"EUR": 1.0, "CHF": 1.04, "GBP": 1.17, "USD": 0.92}
+MAX_ATTEMPTS = 3
 
 
 class RateServer(threading.Thread):
-    """Replies to requests until it receives "stop"."""
+    """Replies to requests until it receives "stop". Dead-letters a request that it cannot answer."""
 
     def __init__(self, url: str, queue: str) -> None:
         super().__init__(name="rate server", daemon=True)
@@ -27,12 +28,23 @@ class RateServer(threading.Thread):
         self.answered = 0
 
     def run(self) -> None:
-        with jmsish.connect(self.url) as connection, connection.create_session() as session:
-            replies = session.create_producer()  # anonymous: each send names its destination
-            for request in session.create_consumer(session.create_queue(self.queue)):
+        with jmsish.connect(self.url) as connection:
+            # The default mode would acknowledge a request before it is answered.
+            session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.INDIVIDUAL)
+            producer = session.create_producer()  # anonymous: each send names its destination
+            for request in session.create_consumer(self.queue, prefetch=0):
                 if request.body == "stop":
+                    request.acknowledge()
                     return
-                self.reply(session, replies, request)
+                try:
+                    if request.delivery_count > MAX_ATTEMPTS:
+                        producer.send(request, destination=f"{self.queue}.dead", message_id=request.jms_message_id)
+                    else:
+                        self.reply(session, producer, request)
+                    request.acknowledge()
+                except Exception as error:
+                    print(f"  failed: {error!r}")
+                    session.recover()
 
     def reply(self, session: jmsish.Session, replies: jmsish.MessageProducer, request: jmsish.Message) -> None:
         currency = str(request.body)
@@ -58,7 +70,9 @@ def request_rates(session: jmsish.Session, queue: jmsish.Queue, currencies: list
         while waiting:
             reply = consumer.receive(timeout=5)
             assert reply is not None, f"no reply for {sorted(waiting.values())}"
-            responses[waiting.pop(reply.jms_correlation_id)] = reply
+            # A server that fails after its send replies twice.
+            if reply.jms_correlation_id in waiting:
+                responses[waiting.pop(reply.jms_correlation_id)] = reply
     inbox.delete()
     return responses
 

@@ -31,15 +31,28 @@ def send_file(url: str, queue: str, path: Path) -> None:
 
 
 def receive_file(url: str, queue: str, folder: Path) -> Path:
-    """Write one file to the folder, then commit."""
+    """Write one file to the folder, then commit. Dead-letter any message before it that is not a file."""
     with jmsish.connect(url, stream_threshold=STREAM_THRESHOLD, prefetch=1) as connection:
-        with connection.create_session(transacted=True) as session, session.transaction():
-            message = session.create_consumer(session.create_queue(queue)).receive(timeout=10)
-            assert isinstance(message, jmsish.BytesMessage), "no file arrived"
-            path = folder / Path(str(message.properties["name"])).name  # ignore any directory in the name
-            with message.open() as body, path.open("wb") as file:
-                shutil.copyfileobj(body, file)
-            return path
+        session = connection.create_session(transacted=True)
+        consumer = session.create_consumer(queue)
+        while (message := consumer.receive(timeout=10)) is not None:
+            with session.transaction():
+                if isinstance(message, jmsish.BytesMessage):
+                    return save(message, folder)
+                session.create_producer(f"{queue}.dead").send(message, message_id=message.jms_message_id)
+    raise TimeoutError("no file arrived")
+
+
+def save(message: jmsish.BytesMessage, folder: Path) -> Path:
+    """Write the body to a file, which gets its name only when it is complete."""
+    name = Path(str(message.properties.get("name", ""))).name  # ignore any directory in the name
+    if name in ("", ".."):
+        name = uuid.uuid4().hex
+    with tempfile.TemporaryDirectory(dir=folder) as directory:
+        download = Path(directory, name)
+        with message.open() as body, download.open("wb") as file:
+            shutil.copyfileobj(body, file)
+        return download.replace(folder / name)
 
 
 def demonstrate(url: str) -> None:

@@ -38,7 +38,8 @@ def demonstrate(url: str) -> None:
         news = session.create_topic(f"news-{suffix}")
 
         # Durable: the subscription belongs to the client ID and outlives the connection.
-        read_archive(url, archive_id, news)
+        archived: list[str] = []
+        update_archive(url, archive_id, news, archived)
 
         # Plain: the consumer gets every message published while it is open.
         reader = session.create_consumer(news)
@@ -50,7 +51,7 @@ def demonstrate(url: str) -> None:
         print(f"  the reader got {len(read)} stories")
         translated = [text for translator in translators for text in drain(translator)]
         print(f"  the translators got {len(translated)} between them")
-        archived = read_archive(url, archive_id, news)
+        update_archive(url, archive_id, news, archived)
         print(f"  the archive reconnected and got {archived}")
         assert read == [text for _, text in STORIES]
         assert sorted(translated) == sorted(read)
@@ -60,10 +61,15 @@ def demonstrate(url: str) -> None:
     delete_archive(url, archive_id)
 
 
-def read_archive(url: str, client_id: str, news: jmsish.Topic) -> list[str]:
-    """Create or resume the durable subscription, and return its messages."""
-    with jmsish.connect(url, client_id=client_id) as connection, connection.create_session() as session:
-        return drain(session.create_durable_consumer(news, "archive", "section = 'sports'"))
+def update_archive(url: str, client_id: str, news: jmsish.Topic, archived: list[str]) -> None:
+    """Create or resume the durable subscription, and add its messages to the archive."""
+    with jmsish.connect(url, client_id=client_id) as connection:
+        # The default mode would acknowledge a story before it is saved.
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.INDIVIDUAL)
+        consumer = session.create_durable_consumer(news, "archive", "section = 'sports'")
+        while (message := consumer.receive(timeout=0)) is not None:
+            archived.append(str(message.body))
+            message.acknowledge()
 
 
 def delete_archive(url: str, client_id: str) -> None:

@@ -1,7 +1,7 @@
 """Turn orders into invoices, receiving and sending in one transaction.
 
-A temporary failure rolls back, and the order is redelivered. One order is invalid; after three attempts the worker
-moves it to a dead-letter queue.
+Any failure rolls back, and the order is redelivered. One order is invalid; after three attempts the loop moves it to a
+dead-letter queue, in a transaction of its own.
 
 Usage: python examples/transacted_worker.py [amqp://host]
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import csv
 import sys
+import time
 import uuid
 from decimal import Decimal
 from pathlib import Path
@@ -20,6 +21,8 @@ import jmsish
 ORDERS = Path(__file__).with_name("data") / "orders.csv"
 ORDER_COUNT = 40
 MAX_ATTEMPTS = 3
+# In seconds. A service needs a longer delay, or a short outage uses up the attempts of good orders.
+RETRY_DELAY = 0.01
 
 
 class RateTable:
@@ -51,38 +54,27 @@ def read_orders() -> list[dict[str, Any]]:
     return orders
 
 
-class InvoiceWorker:
-    """Processes one order per transaction."""
-
-    def __init__(self, session: jmsish.Session, prefix: str) -> None:
-        self.session = session
-        self.orders = session.create_consumer(session.create_queue(f"{prefix}.orders"))
-        self.invoices = session.create_producer(session.create_queue(f"{prefix}.invoices"))
-        self.dead_letters = session.create_producer(session.create_queue(f"{prefix}.dead"))
-        self.rates = RateTable()
-        self.rolled_back = 0
-
-    def process_one(self) -> bool:
-        message = self.orders.receive(timeout=1)
-        if message is None:
-            return False
+def process_orders(session: jmsish.Session, prefix: str) -> int:
+    """Process one order in each transaction until none is left. Return the number of failed attempts."""
+    # A lost connection would count as a delivery of every prefetched order.
+    orders = session.create_consumer(f"{prefix}.orders", prefetch=0)
+    invoices = session.create_producer(f"{prefix}.invoices")
+    dead_letters = session.create_producer(f"{prefix}.dead")
+    rates = RateTable()
+    failures = 0
+    while (message := orders.receive(timeout=1)) is not None:
         try:
-            self.invoices.send(create_invoice(dict(message.body), self.rates))
-        except (ArithmeticError, ValueError, TimeoutError) as error:
-            self.handle_failure(message, error)
-        self.session.commit()
-        return True
-
-    def handle_failure(self, message: jmsish.Message, error: Exception) -> None:
-        order_id = message.body["order_id"]
-        # Artemis keeps the count of a message above 100 kB at 1, and moves that message to its own DLQ in the end.
-        if message.delivery_count >= MAX_ATTEMPTS:
-            print(f"  {order_id}: dead-lettered after {message.delivery_count} attempts ({error})")
-            self.dead_letters.send(message)
-        else:
-            print(f"  {order_id}: attempt {message.delivery_count} rolled back ({error})")
-            self.rolled_back += 1
-            self.session.rollback()
+            with session.transaction():
+                # Artemis keeps the count of a message above 100 kB at 1, and moves it to its own DLQ in the end.
+                if message.delivery_count > MAX_ATTEMPTS:
+                    dead_letters.send(message, message_id=message.jms_message_id)
+                else:
+                    invoices.send(create_invoice(message.body, rates))
+        except Exception as error:
+            print(f"  attempt {message.delivery_count} failed: {error!r}")
+            failures += 1
+            time.sleep(RETRY_DELAY)
+    return failures
 
 
 def drain(session: jmsish.Session, queue: str) -> list[Any]:
@@ -104,16 +96,15 @@ def demonstrate(url: str) -> None:
         session.commit()
         print(f"{len(orders)} orders sent")
 
-        worker = InvoiceWorker(session, prefix)
-        while worker.process_one():
-            pass
+        failures = process_orders(session, prefix)
 
-        invoices, dead_letters = drain(session, f"{prefix}.invoices"), drain(session, f"{prefix}.dead")
+        invoices = drain(session, f"{prefix}.invoices")
+        dead_letters = drain(session, f"{prefix}.dead")
     expected = [order["order_id"] for order in orders if order["quantity"] != "a dozen"]
     assert [invoice["order_id"] for invoice in invoices] == expected, "expected one invoice per order, in order"
     assert [order["order_id"] for order in dead_letters] == [orders[10]["order_id"]]
-    assert worker.rolled_back >= MAX_ATTEMPTS - 1
-    print(f"{len(invoices)} invoices, {len(dead_letters)} order dead-lettered, {worker.rolled_back} rollbacks")
+    assert failures >= MAX_ATTEMPTS
+    print(f"{len(invoices)} invoices, {len(dead_letters)} order dead-lettered, {failures} rollbacks")
     print("none lost, none duplicated")
 
 
