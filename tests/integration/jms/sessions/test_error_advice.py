@@ -204,6 +204,19 @@ async def test_read_only_properties(api: Api) -> None:
     assert dict(copy.properties).items() >= {**PROPERTIES, "why": "failed"}.items()
 
 
+@pytest.mark.parametrize("properties", [None, {"_AMQ_DUPL_ID": "once"}])
+async def test_what_the_manual_says_of_forwarding(api: Api, properties: Any) -> None:
+    env = await create_env(api, "transacted")
+    await put(env, "m1", priority=9, time_to_live=600, message_id="ID:first", properties={"_AMQ_DUPL_ID": "once"})
+    [message] = await expect(await env.consumer(), "m1")
+    copy = await set_aside(env, message, properties=properties)
+    assert ("_AMQ_DUPL_ID" in copy.properties) == (properties is not None)
+    for each in (copy, message):
+        assert each.jms_priority == 4
+        assert each.jms_expiration == 0
+        assert each.jms_message_id != "ID:first"
+
+
 async def test_read_only_body(api: Api) -> None:
     original = jmsish.BytesMessage(b"content")
     original.content_encoding = "gzip"
@@ -382,3 +395,50 @@ async def test_rabbitmq_topic(api: Api, method: str) -> None:
     consumer = await getattr(env.session, method)(*arguments)
     await put(env, "m1", NEWS)
     await fail_first_message(env, consumer)
+
+
+async def test_client_id_that_comes_too_late(api: Api) -> None:
+    env = await create_env(api, "transacted", "m1")
+    await expect(await env.consumer(), "m1")
+    with advises("pass it to connect()"):
+        env.connection.client_id = "shop"
+    await env.connection.close()
+    env = await env.another("transacted", client_id="shop")
+    await expect(await env.consumer(), "m1[R2]")
+
+
+async def test_missing_rabbitmq_queue(api: Api) -> None:
+    api.start_broker(profile="rabbitmq")
+    env = await create_env(api, "individual")
+    with advises("connect with declare=True"):
+        await env.consumer()
+    env = await env.another("individual", declare=True)
+    await env.send("m1")
+    await fail_first_message(env, await env.consumer())
+
+
+async def test_deleting_a_temporary_queue_keeps_a_failed_message_of_another_queue(api: Api) -> None:
+    env = await create_env(api, "transacted", "m1")
+    orders = await env.consumer()
+    await expect(orders, "m1")
+    queue = await env.session.create_temporary_queue()
+    replies = await env.session.create_consumer(queue)
+    with advises("close its 1 consumer(s) first"):
+        await queue.delete()
+    await replies.close()
+    await queue.delete()
+    await env.session.rollback()
+    await expect(orders, "m1[R2]")
+
+
+async def test_session_that_another_caller_is_using(api: Api) -> None:
+    env = await create_env(api, "transacted", "m1")
+    idle = await env.session.create_consumer("other")
+    waiting = await api.spawn(idle.receive(timeout=TIMEOUT))
+    await api.wait_until_receiving(idle)
+    with advises("its own session"):
+        await env.session.commit()
+    own = await env.another("transacted", same_connection=True)
+    await fail_first_message(own, await own.consumer())
+    await put(env, "stop", "other")
+    await waiting
