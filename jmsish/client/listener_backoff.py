@@ -12,6 +12,9 @@ recovered. The failures in a row are counted for each source, so that no sibling
     has failed on a later or an uncounted redelivery    rises                       above `IMMEDIATE_RETRIES`
 
 A run of bad messages with few attempts each therefore passes at full speed, in whatever order they come back.
+
+The count does not start again once the messages are seen to fail elsewhere too. Competing consumers exchange their
+messages at each failure, so they meet first deliveries throughout an outage, and would each give up several messages.
 """
 
 from __future__ import annotations
@@ -51,21 +54,28 @@ class Streak:
     retry_at: float = 0.0
     was_requested: bool = False
     """Whether the listener asked for the latest redelivery, rather than causing it by an exception."""
+    _fails_elsewhere: bool = False
     _deliveries: dict[int, int] = field(default_factory=dict)
     """For the hash of each failed message, which of its deliveries failed last, by the broker's count."""
 
     def add_failure(self, payload: bytes) -> float:
         """Count a failure on a message, and return the delay in seconds."""
         key, delivery = _identify(payload)
-        # Artemis, for example, leaves the count in a large message's header unchanged.
-        is_uncounted = self._deliveries.pop(key, None) == delivery
+        previous = self._deliveries.pop(key, 0)
+        # A streak's first message proves nothing, because it may have failed before a restart.
+        if self._deliveries and delivery > previous + 1:
+            self._fails_elsewhere = True
         self._deliveries[key] = delivery
         if len(self._deliveries) > _MAX_REMEMBERED:
             del self._deliveries[next(iter(self._deliveries))]
+        # Artemis, for example, leaves the count in a large message's header unchanged.
+        is_uncounted = delivery == previous
         if is_uncounted or delivery > IMMEDIATE_RETRIES:
             self.count += 1
             return retry_delay(self.count)
-        self.count = 1 if delivery == 1 else max(self.count, delivery)
+        if delivery == 1 and not self._fails_elsewhere:
+            self.count = 0
+        self.count = max(self.count, delivery)
         return 0.0
 
     def includes(self, payload: bytes) -> bool:
