@@ -1,0 +1,48 @@
+"""A call that cannot keep a message in the session's mode logs one warning, and a harmless call logs none."""
+
+import pytest
+
+from tests.support.jms.steps import MODES, create_env, expect
+
+
+@pytest.mark.parametrize("mode", ["auto", "dups_ok", "none"])
+async def test_recover_after_a_receive_warns_once_for_each_session(api, mode, caplog):
+    env = await create_env(api, mode, "m1 m2 m3 m4")
+    for count, bodies in enumerate((["m1", "m2"], ["m3", "m4"]), 1):
+        session = await env.connection.create_session(**MODES[mode])
+        consumer = await session.create_consumer(env.destination, prefetch=0)
+        await session.recover()
+        assert len(caplog.messages) == count - 1
+        for body in bodies:
+            await expect(consumer, body)
+            await session.recover()
+        assert len(caplog.messages) == count
+    assert f"recover() cannot bring back a message that {mode.upper()} mode" in caplog.messages[0]
+    assert "INDIVIDUAL or CLIENT" in caplog.messages[0]
+
+
+async def test_recover_in_a_listener_does_not_warn_even_if_repeated(api, caplog):
+    env = await create_env(api, "auto", "m1")
+    log = api.log()
+
+    async def listener(message):
+        if not message.jms_redelivered:
+            await env.session.recover()
+            await env.session.recover()
+        log.add(message.body)
+
+    (await env.consumer()).listener = listener
+    assert await log.wait_for_count(2) == ["m1", "m1"]
+    assert caplog.messages == []
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_ack_type_warns_once_where_it_is_ignored(api, mode, caplog):
+    env = await create_env(api, mode, "m1 m2 m3")
+    accepted, *refused = await expect(await env.consumer(), "m1 m2 m3")
+    accepted.properties["JMS_AMQP_ACK_TYPE"] = 1
+    assert caplog.messages == []
+    for message in refused:
+        message.set_int_property("JMS_AMQP_ACK_TYPE", 2)
+    expected = 0 if mode in ("client", "individual") else 1
+    assert caplog.text.count(f"JMS_AMQP_ACK_TYPE has no effect in {mode.upper()} mode") == expected
