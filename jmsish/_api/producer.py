@@ -34,7 +34,7 @@ from jmsish.client.send_tracker import Completion
 from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq import choose_basic_type
 from jmsish.codec.message import MessageTemplate, encode_for_send
-from jmsish.codec.message.forwarding import copy_for_forwarding
+from jmsish.codec.message.forwarding import copy_for_forwarding, with_content_type
 from jmsish.codec.message.sections import DEFAULT_PRIORITY
 from jmsish.destination import Destination
 from jmsish.errors import IllegalStateError, UnsupportedFeatureError
@@ -43,11 +43,17 @@ from jmsish.message.factory import JSON_CONTENT_TYPE, JSONText
 from jmsish.modes import DeliveryMode
 
 Overrides = tuple[
-    DeliveryMode | None, int | None, Duration | None, Duration | None, Mapping[str, Any] | None, MessageID | None
+    DeliveryMode | None,
+    int | None,
+    Duration | None,
+    Duration | None,
+    Mapping[str, Any] | None,
+    MessageID | None,
+    str | None,
 ]
-"""The delivery mode, priority, time to live, delivery delay, properties and message ID passed to one send."""
+"""The delivery mode, priority, time to live, delivery delay, properties, message ID and content type of one send."""
 
-_NO_OVERRIDES: Overrides = (None, None, None, None, None, None)
+_NO_OVERRIDES: Overrides = (None, None, None, None, None, None, None)
 
 
 class ProducerSettings(StrictAttributes):
@@ -281,12 +287,15 @@ class BaseProducer(ProducerSettings):
         delivery_delay: Duration | None,
         properties: Mapping[str, Any] | None,
         message_id: MessageID | None,
+        content_type: str | None,
     ) -> tuple[Message, bytes, DeliveryMode]:
         """Set the headers that JMS assigns on send, and return the message, its encoding and its delivery mode."""
         validate_names = self._core.session.connection.options.validate_property_names
         message = body if isinstance(body, Message) else body_to_message(body, validate_names)
         if properties:
             message = _with_properties(message, properties, validate_names)
+        if content_type is not None:
+            message = with_content_type(message, content_type)
         mode = self._delivery_mode if delivery_mode is None else to_delivery_mode(delivery_mode)
         delay = self._delivery_delay if delivery_delay is None else to_seconds(delivery_delay, "delivery_delay")
         if delay:

@@ -42,6 +42,7 @@ class DeliveryOptions(TypedDict, total=False):
     delivery_delay: Duration | None
     message_id: MessageID | None
     type: str | None
+    content_type: str | None
 
 
 class SendOptions(DeliveryOptions, total=False):
@@ -71,6 +72,7 @@ def _check_option_values(options: SendOptions, validate_names: bool) -> None:
         options["properties"] = dict(properties)
     trial.jms_correlation_id = options.get("correlation_id")
     trial.jms_type = options.get("type")
+    trial.content_type = options.get("content_type")
     for name, check in _OPTION_CHECKS.items():
         if (value := options.get(name)) is not None:
             check(value)

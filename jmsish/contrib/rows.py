@@ -34,7 +34,7 @@ from jmsish.codec import decode
 from jmsish.codec.encoder import encode_map, encode_string
 from jmsish.codec.message import ReceivedMessage, encode_for_send, split_header, with_annotations
 from jmsish.codec.message.decoder import Prefix
-from jmsish.codec.message.forwarding import copy_for_forwarding
+from jmsish.codec.message.forwarding import copy_for_forwarding, with_content_type
 from jmsish.codec.message.sections import encode_symbolic
 from jmsish.contrib.storage import Row, now_milliseconds
 from jmsish.destination import Destination
@@ -146,6 +146,8 @@ def _compose(body: Body, json: object, options: SendOptions, validate_names: boo
         message.jms_type = jms_type
     if (properties := options.get("properties")) is not None:
         set_properties(message, properties)
+    if (content_type := options.get("content_type")) is not None:
+        message = with_content_type(message, content_type)
     return message
 
 

@@ -11,7 +11,8 @@ from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.encoder import encode_message
 from jmsish.codec.message.instructions import is_forwarded, without_instructions
 from jmsish.codec.message.sections import MESSAGE_ANNOTATIONS, Header, encode_symbolic, split_header
-from jmsish.message import BytesMessage, Message, fields
+from jmsish.message import BytesMessage, Message, TextMessage, fields
+from jmsish.message.content_types import charset_of, check_content_header
 
 
 class EncodedMessage(BytesMessage):
@@ -34,6 +35,24 @@ def copy_for_forwarding(message: Message, omit_annotations: Collection[str] = ()
     if any(name in annotations for name in omit_annotations):
         _replace_annotations(clone, {name: annotations[name] for name in annotations if name not in omit_annotations})
     return clone
+
+
+def with_content_type(message: Message, content_type: str) -> Message:
+    """Set the content type of a message, or of a copy if its body is read-only. Return the message to send."""
+    if not message._locked_body:
+        message.content_type = content_type
+        return message
+    clone = copy.copy(message)
+    clone._content_type = check_content_header(content_type, "content_type")
+    if isinstance(message, TextMessage) and _read_charset(clone) != _read_charset(message):
+        # Receivers would misread the original bytes, so have the text encoded anew.
+        clone._body = message.text
+        clone._locked_body = False
+    return clone
+
+
+def _read_charset(message: Message) -> str:
+    return charset_of(message.content_type, message.content_encoding) or "utf-8"
 
 
 def read_stated_priority(message: Message) -> int | None:
