@@ -165,7 +165,8 @@ class UnroutableError(SendRejectedError):
     """RabbitMQ did not store a message, because no queue was bound for it on its exchange.
 
     Suppress this error if the message needs no receiver, or set an alternate exchange to keep such messages. A send to
-    a queue that is full or missing raises another error.
+    a queue that is full or missing raises another error. If the exchange is deleted under a producer, its next send
+    can raise this one, and later sends raise ``InvalidDestinationError``.
     """
 
 

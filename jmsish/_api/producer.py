@@ -174,7 +174,13 @@ class BaseProducer(ProducerSettings):
             raise IllegalStateError(
                 f"this producer sends only to {fixed}: use an anonymous one, from create_producer()"
             )
-        return self._core.session.connection.temporary.current(to_destination(destination))
+        # An anonymous link has no address, so the broker routes by that of the message.
+        return self._encode_name(self._core.session.connection.temporary.current(to_destination(destination)))
+
+    def _encode_name(self, destination: Destination) -> Destination:
+        """Return a destination whose name the broker accepts, if that name is a complete address."""
+        name = self._core.session.connection.vendor.encode_target(destination.name)
+        return destination if name == destination.name else type(destination)(name)
 
     def _producer_for(self, destination: Destination) -> Procedure[ClientProducer]:
         """Return the delegate for a destination. The time to attach it counts towards ``send_timeout``."""
@@ -222,7 +228,7 @@ class BaseProducer(ProducerSettings):
             expect_messages_of(len(encoded[1]))
         if FROZEN:
             connection = self._core.session.connection
-            check_send(connection.peer, connection.prefixes, destination, encoded[1])
+            check_send(connection.peer, connection.prefixes, self._encode_name(destination), encoded[1])
         return encoded
 
     def _encode_head(
@@ -233,7 +239,7 @@ class BaseProducer(ProducerSettings):
         assert payload.endswith(EMPTY_BODY)
         if FROZEN:
             connection = self._core.session.connection
-            check_send(connection.peer, connection.prefixes, destination, payload)
+            check_send(connection.peer, connection.prefixes, self._encode_name(destination), payload)
         return message, payload[: -len(EMPTY_BODY)], mode
 
     def _outcome_receiver(

@@ -96,6 +96,7 @@ class JMSTemplate:
         Raises:
             ConnectionLostError: The broker is unreachable. If ``outcome_unknown`` is set, it may have the message.
             OperationTimeoutError: A step timed out. If ``outcome_unknown`` is set, the broker may have the message.
+            UnroutableError: On RabbitMQ, no queue is bound for the message.
             JMSError: The broker refused the destination or the message, or the template is closed.
         """
         if options:
@@ -288,14 +289,17 @@ class JMSTemplate:
         name: str,
         type: str,
         *,
+        durable: bool = True,
         arguments: Mapping[str, str | int | float | bool] | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Create a durable exchange on RabbitMQ, or leave an existing one unchanged.
+        """Create an exchange on RabbitMQ, or leave an existing one unchanged.
 
         Args:
             name: The exchange's exact name.
             type: ``"direct"``, ``"topic"``, ``"fanout"`` or ``"headers"``.
+            durable: Whether the exchange must survive a restart of the broker. Every program that declares it must
+                agree, and pika's default is False.
             arguments: Under ``"alternate-exchange"``, the exchange that gets the messages that match no binding.
             timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
 
@@ -306,7 +310,7 @@ class JMSTemplate:
             ValueError: The type or an argument is invalid.
             JMSError: The request failed; see ``queue_info``.
         """
-        exchange = RequestedExchange.from_parameters(name, type, arguments)
+        exchange = RequestedExchange.from_parameters(name, type, durable, arguments)
         await self._manage(Administration.declare_exchange, exchange, timeout)
 
     async def bind_queue(

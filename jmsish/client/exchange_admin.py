@@ -22,14 +22,17 @@ class RequestedExchange:
 
     name: str
     type: str
+    durable: bool
     arguments: Mapping[str, Value]
 
     @classmethod
-    def from_parameters(cls, name: object, type: str, arguments: object) -> RequestedExchange:
+    def from_parameters(cls, name: object, type: str, durable: object, arguments: object) -> RequestedExchange:
         """Check and copy a caller's values."""
         if type not in _TYPES:
             raise ValueError(f"the type of an exchange must be one of {', '.join(map(repr, _TYPES))}, not {type!r}")
-        return cls(check_exchange_name(name), str.__str__(type), check_arguments(arguments))
+        if not isinstance(durable, bool):
+            raise TypeError(f"durable must be True or False, not {durable!r}")
+        return cls(check_exchange_name(name), str.__str__(type), durable, check_arguments(arguments))
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +68,7 @@ class ExchangeAdmin(QueueAdmin):
 
     @abstractmethod
     def declare_exchange(self, exchange: RequestedExchange) -> Procedure[None]:
-        """Create a durable exchange, or check that the existing one has the same type and settings."""
+        """Create an exchange, or check that the existing one has the same type and settings."""
 
     @abstractmethod
     def delete_exchange(self, name: str) -> Procedure[None]:

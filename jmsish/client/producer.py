@@ -308,6 +308,8 @@ class ClientProducer(LinkOwner):
             return
         self._converts_bodies = connection.vendor.needs_data_body
         address = self.reattach_policy.redirect_address or self.address
+        if address is not None:
+            address = connection.vendor.encode_target(address)
         name = connection.unique_name(f"sender:{address or ''}")
         with links.convert_attach_errors("the producer"):
             link = self.session.engine_session.sender(

@@ -57,6 +57,8 @@ class Traits:
 
     # Sending
 
+    encode_target: Callable[[str], str] = lambda address: address
+    """Returns an address in the form that the broker accepts from a producer."""
     has_full_relay: bool = True
     """The anonymous relay, if one is offered, reaches every destination, and refuses a message for a missing one."""
     relays_topics: Callable[[Open], bool] = lambda remote: True

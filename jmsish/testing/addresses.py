@@ -11,6 +11,7 @@ from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.exchanges.gates import GateClosed
 from jmsish.broker.nodes.registry import KINDS, NodeRegistry
 from jmsish.broker.nodes.registry import Topic as ResolvedTopic
+from jmsish.client.vendors import vendor_of
 from jmsish.codec.conditions import NOT_FOUND
 from jmsish.destination import Destination, Prefixes, Queue, Topic, name_on_wire, wire_name
 from jmsish.profiles.table import PROFILES
@@ -31,9 +32,15 @@ def list_names(nodes: NodeRegistry, destination: Destination) -> set[Destination
     plain_name = name_on_wire(address, destination.kind_byte, prefixes)
     names: set[Destination] = {kind(destination.name), kind(address), kind(plain_name)}
     with suppress(Rejection, GateClosed):
-        node = _copy_for_lookup(nodes).resolve(address, KINDS[destination.capability])
+        node = _copy_for_lookup(nodes).resolve(_encode_target(nodes, address), KINDS[destination.capability])
         names.add(name_topic(node.exchange.name, node.key) if isinstance(node, ResolvedTopic) else Queue(node.name))
     return names
+
+
+def _encode_target(nodes: NodeRegistry, address: str) -> str:
+    if not isinstance(nodes, EmulatedNodes):
+        return address
+    return vendor_of(PROFILES[nodes.emulation.name]).encode_target(address)
 
 
 def _read_prefixes(nodes: NodeRegistry) -> Prefixes:

@@ -30,6 +30,7 @@ SINK_LIMITS = {
     "block": {"max_messages": 12, "overflow": "block"},
     "trickle": {"max_messages": 2, "overflow": "block"},  # and it is read one message at a time
 }
+EXCHANGE_KEY = "events/São Paulo"  # RabbitMQ refuses this unless the client encodes it
 INSTRUCTION = "AMQ_SCHEDULED_REPEAT"
 
 
@@ -129,7 +130,7 @@ class System:
             template.declare_exchange(self._exchange, "topic")
             for service in self.services if self.features.source == "queue" else ():
                 template.declare_queue(service.events_queue)
-                for key in ("#", "*", f"{self.prefix}events"):
+                for key in ("#", "*", f"{self.prefix}{EXCHANGE_KEY}"):
                     template.bind_queue(service.events_queue, self._exchange, key)
                 template.unbind_queue(service.events_queue, self._exchange, "#")
 
@@ -166,7 +167,8 @@ class System:
 
     def topic(self, order):
         exchange = f"/exchanges/{self._exchange}/" if self._exchange else ""
-        return f"topic://{exchange}{self.prefix}events" + (f".{order}" if self.features.source == "wildcard" else "")
+        key = EXCHANGE_KEY if self._exchange else "events"
+        return f"topic://{exchange}{self.prefix}{key}" + (f".{order}" if self.features.source == "wildcard" else "")
 
     def create_worker(self, is_exposed, **options):
         url, options = self._exposed_url if is_exposed else self.url, self._options | options
@@ -259,6 +261,8 @@ class System:
         for name in names:
             order = Item("", name).order
             options = {"type": name.partition("-")[2], "properties": {"item": name, "order": order}}
+            if order % 2:
+                options["content_type"] = "application/cloudevents+json"
             if features.groups:
                 options["properties"]["JMSXGroupID"] = "hot" if features.groups == "hot" else f"group {order % GROUPS}"
             if features.instructions:

@@ -9,7 +9,7 @@ import logging
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 from jmsish.client.connection import ClientConnection
 from jmsish.client.errors import wrap_error
@@ -17,6 +17,7 @@ from jmsish.client.exchange_admin import ExchangeAdmin, RequestedBinding, Reques
 from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueInfo, in_use_error, missing_error
 from jmsish.client.queue_settings import RequestedSettings
+from jmsish.client.vendors.rabbitmq.exchanges import PREFIX, split_address
 from jmsish.client.vendors.rabbitmq.management import ManagementClient
 from jmsish.client.vendors.rabbitmq.provisioner import declarer_of, queues_of
 from jmsish.client.vendors.rabbitmq.queues import (
@@ -44,7 +45,8 @@ _ALTERNATE = "alternate-exchange"
 # A status cannot tell these failures from others. If a name has a tilde, RabbitMQ 4.2.5 even sends none: it ends the
 # session, with a stack trace that quotes the reason.
 _MISSING_NODE = re.compile(r'(^|\[")no (queue|exchange) ')
-_OTHER_SETTINGS = re.compile(r'(^|\[")inequivalent arg ')
+_OTHER_SETTINGS = re.compile(r'(^|\[")inequivalent arg \'?(?P<setting>[\w-]*)')
+_CURRENT_TYPE = re.compile(r"but current is '?(direct|topic|fanout|headers)\b")
 
 _log = logging.getLogger("jmsish.client")
 
@@ -146,18 +148,19 @@ class RabbitAdmin(ExchangeAdmin):
                 raise UnsupportedFeatureError(text, scope="link")
             if not isinstance(value, str):
                 raise TypeError(f"the argument {name!r} must be the name of an exchange, not {value!r}")
-        settings = {"type": exchange.type, "durable": True, "arguments": exchange.arguments}
+        settings = {"type": exchange.type, "durable": exchange.durable, "arguments": exchange.arguments}
         try:
             yield from self.client.request(action, "PUT", _exchange_address(exchange.name), settings)
         except JMSError as error:
-            if _OTHER_SETTINGS.search(error.description or ""):
-                text = f"{error}; the existing exchange was left unchanged, so declare it as it is, or delete it first"
+            if conflict := _OTHER_SETTINGS.search(error.description or ""):
+                advice = _advise_on_conflict(exchange, conflict["setting"], conflict.string)
+                text = f"{error}; the existing exchange was left unchanged, so {advice}"
                 raise wrap_error(IllegalStateError, text, error, "link") from error
             raise
 
     def delete_exchange(self, name: str) -> Procedure[None]:
         yield from self.client.request(f"delete the exchange {name!r}", "DELETE", _exchange_address(name))
-        self._close_cached_producers("exchange", lambda address: _exchange_name(address) == name)
+        self._close_cached_producers("exchange", lambda address: split_address(address or "")[0] == name)
 
     def bind(self, binding: RequestedBinding) -> Procedure[None]:
         queue = self._resolve_binding(binding)
@@ -197,15 +200,21 @@ class RabbitAdmin(ExchangeAdmin):
 
 def _exchange_address(name: str) -> str:
     check_name(name, "exchange")
-    return "/exchanges/" + quote(name, safe="")
+    return PREFIX + quote(name, safe="")
 
 
-def _exchange_name(address: str | None) -> str | None:
-    """Return the name of the exchange at an address, or None for any other address."""
-    match (address or "").split("/"):
-        case ["", "exchanges", name, *_]:
-            return unquote(name)
-    return None
+def _advise_on_conflict(exchange: RequestedExchange, setting: str, reason: str) -> str:
+    """Say how to share an existing exchange. Deleting it would remove the bindings of other services."""
+    if setting == "durable":
+        return f"pass durable={not exchange.durable} to share it"
+    if setting == "type" and (current := _CURRENT_TYPE.search(reason)):
+        return f"pass type={current[1]!r} to share it, or choose another name"
+    if setting == _ALTERNATE:
+        return (
+            f"pass its current alternate as arguments={{{_ALTERNATE!r}: NAME}}, or no arguments if it has none; "
+            "a policy on the broker can add an alternate"
+        )
+    return "use it without declaring it, or choose another name"
 
 
 def _comparable(arguments: Mapping[str, object]) -> dict[str, object]:

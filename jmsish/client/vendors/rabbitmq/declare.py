@@ -11,6 +11,7 @@ from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure
 from jmsish.client.subscriptions import Subscription
 from jmsish.client.vendors.rabbitmq.delay import DelayQueue
+from jmsish.client.vendors.rabbitmq.exchanges import PREFIX, no_binding_error
 from jmsish.client.vendors.rabbitmq.management import ResourceAlarm
 from jmsish.client.vendors.rabbitmq.queues import (
     QUORUM,
@@ -123,6 +124,8 @@ class Declarer:
         link, address = delivery.link, _read_address(delivery)
         if address.startswith("/exchanges/amq.topic/"):  # This exchange cannot be deleted.
             return ACCEPTED
+        if address.startswith(PREFIX):
+            return no_binding_error(address)
         self._known.pop(queue_name(address) or "", None)
         if queue_name(link.context.address) is not None and link.attached:
             link.context.fail(InvalidDestinationError(f"{link.context.label}: the queue was deleted", scope="link"))
@@ -138,9 +141,14 @@ def missing_queue_hint(connection: ConnectionContext, destination: Destination |
 
 
 def explain_release(delivery: Delivery, outcome: object) -> object:
-    """Replace the outcome of an anonymous send to a missing queue with an error that names the option."""
-    if isinstance(outcome, Released) and delivery.link.context.destination is None:
-        name = queue_name(_read_address(delivery))
+    """Replace a release with an error that names the cure: a binding, or the option for an anonymous send's queue."""
+    if not isinstance(outcome, Released):
+        return outcome
+    address = _read_address(delivery)
+    if address.startswith(PREFIX):
+        return no_binding_error(address)
+    if delivery.link.context.destination is None:
+        name = queue_name(address)
         if name is not None and not name.startswith(_RESERVED) and (error := error_for_outcome(outcome)) is not None:
             error.args = (f"{error}{_HINT}", *error.args[1:])
             return error

@@ -162,7 +162,10 @@ class QueueManager:
 
     def list_bindings(self, name: str, exchange: str, key: str, *, waits: bool = True) -> Procedure[list[Any]]:
         """Return the bindings with a key. From 4.2.9 and 4.3.3, this needs the permissions to create one (untested)."""
-        path = "/bindings?" + urlencode({"src": exchange, "dstq": name, "key": key}, quote_via=quote)
+        query = {"src": exchange, "dstq": name, "key": key}
+        # After the percent-encoding, Erlang's uri_string:dissect_query also decodes references such as "&#65;", once.
+        escaped = {field: value.replace("&#", "&#38;#") for field, value in query.items()}
+        path = "/bindings?" + urlencode(escaped, quote_via=quote)
         response = yield from self.client.request(f"check the binding of the queue {name!r}", "GET", path, waits=waits)
         return list(response.body)
 

@@ -18,11 +18,11 @@ import logging
 import uuid
 from contextlib import suppress
 from typing import Any
-from urllib.parse import unquote
 
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure
 from jmsish.client.subscriptions import Subscription
+from jmsish.client.vendors.rabbitmq.exchanges import split_address
 from jmsish.client.vendors.rabbitmq.management import ResourceAlarm
 from jmsish.client.vendors.rabbitmq.queues import QUORUM, SINGLE_CONSUMER, UNDESCRIBED, QueueDescription, QueueManager
 from jmsish.errors import IllegalStateError, InvalidDestinationError, JMSSecurityError
@@ -159,7 +159,7 @@ def _check_owner(queue: str, info: QueueDescription, subscription: Subscription)
 
 def _split_topic(address: str) -> tuple[str, str]:
     """Return the exchange and the binding key of a topic's address."""
-    match address.split("/"):
-        case ["", "exchanges", exchange, *key] if exchange and len(key) <= 1:
-            return unquote(exchange), unquote("".join(key))
+    exchange, key = split_address(address)
+    if exchange:
+        return exchange, key
     raise InvalidDestinationError(f"cannot subscribe to {address!r}: expected /exchanges/EXCHANGE/KEY", scope="link")
