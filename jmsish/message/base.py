@@ -48,7 +48,8 @@ _READ_ONLY = (
 )
 _READ_ONLY_BODY = (
     "the body of a received message is read-only, as are its content_type and content_encoding; "
-    "clear_body() deletes all three, so save them first, and set them again afterwards"
+    "clear_body() deletes all three, so save them first, and set them again afterwards. "
+    "To change only the content type, pass content_type= to send()"
 )
 _REDELIVERY_HINT = (
     ": to have a message redelivered, receive it in a transacted session and call session.rollback(), "

@@ -217,6 +217,15 @@ async def test_what_the_manual_says_of_forwarding(api: Api, properties: Any) -> 
         assert each.jms_message_id != "ID:first"
 
 
+async def test_read_only_content_type(api: Api) -> None:
+    env, message = await receive_one(api, b"content")
+    with advises("pass content_type= to send()"):
+        message.content_type = "image/png"
+    copy = await set_aside(env, message, content_type="image/png")
+    assert copy.body == b"content"
+    assert copy.content_type == "image/png"
+
+
 async def test_read_only_body(api: Api) -> None:
     original = jmsish.BytesMessage(b"content")
     original.content_encoding = "gzip"
