@@ -18,12 +18,6 @@ COMPARED = [
     "delay-*",
 ]  # fmt: skip
 
-NOT_EMULATED = {
-    # RabbitMQ clears first-acquirer after a release, so the client reports the message as redelivered.
-    "rabbitmq": ["outcome-released"],
-}
-"""Scenarios that fail on the real broker but pass on its emulation."""
-
 TIMING_OUT = {"classic": ["redelivery-011"]}
 """Scenarios that fail on both by waiting for a message that never comes, and so get a short timeout."""
 
@@ -52,8 +46,7 @@ def test_emulation_has_the_same_scorecard(server, emulation):
     for url in (server.url, emulation.url) if waiting else ():
         results = conformance.check(url, only=waiting, timeout=0.5).results
         assert {result.result for result in results} == {conformance.FAIL}
-    excluded = (*waiting, *NOT_EMULATED.get(server.name, ()))
-    names = [scenario.name for scenario in conformance.scenarios(COMPARED) if scenario.name not in excluded]
+    names = [scenario.name for scenario in conformance.scenarios(COMPARED) if scenario.name not in waiting]
     card = conformance.check(emulation.url, only=names, queue=queue, timeout=10.0)
     expected = {result.scenario: result.result for result in card.results}
     actual = run_scenarios(server, list(expected))
@@ -62,13 +55,6 @@ def test_emulation_has_the_same_scorecard(server, emulation):
         if differing := [name for name in expected if actual[name] != expected[name]]:
             actual.update(run_scenarios(server, differing))
     assert actual == expected
-
-
-@pytest.mark.slow
-@on_brokers(*NOT_EMULATED)
-def test_excluded_scenarios_still_fail(server):
-    scenarios = NOT_EMULATED[server.name]
-    assert run_scenarios(server, scenarios) == dict.fromkeys(scenarios, conformance.FAIL)
 
 
 @on_brokers("artemis", "classic", "rabbitmq")

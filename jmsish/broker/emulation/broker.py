@@ -16,12 +16,13 @@ from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.emulation.products import Emulation, find_emulation
 from jmsish.broker.emulation.qpidd import QpiddConnection, QpiddNodes
 from jmsish.broker.emulation.rabbitmq import (
-    QuorumSettlement,
     RabbitMQ3Connection,
     RabbitMQ3Nodes,
     RabbitMQConnection,
     RabbitMQNodes,
 )
+from jmsish.broker.emulation.rabbitmq_delivery import RabbitMQSettlement
+from jmsish.broker.emulation.rabbitmq_queue import RabbitMQQueue, StoredRabbitMQQueue
 from jmsish.broker.emulation.servicebus import ServiceBusConnection, ServiceBusNodes, ServiceBusSettlement
 from jmsish.broker.emulation.solace import SolaceNodes
 from jmsish.broker.queues.settlement import Settlement
@@ -42,7 +43,7 @@ _PARTS: Final = {
     "broker-j": _Parts(BrokerJConnection, settlement=BrokerJSettlement),
     "ibmmq": _Parts(IbmMqConnection),
     "qpidd": _Parts(QpiddConnection, QpiddNodes),
-    "rabbitmq": _Parts(RabbitMQConnection, RabbitMQNodes, QuorumSettlement),
+    "rabbitmq": _Parts(RabbitMQConnection, RabbitMQNodes, RabbitMQSettlement),
     "rabbitmq-3": _Parts(RabbitMQ3Connection, RabbitMQ3Nodes),
     "servicebus": _Parts(ServiceBusConnection, ServiceBusNodes, ServiceBusSettlement),
     "solace": _Parts(nodes=SolaceNodes),
@@ -68,9 +69,28 @@ class EmulatedBroker(Broker):
         return self._emulation.open_fields()
 
 
+class _RabbitMQBroker(EmulatedBroker):
+    """Also has RabbitMQ's queues, which apply their limits after each dispatch."""
+
+    queue_class = RabbitMQQueue
+    stored_queue_class = StoredRabbitMQQueue
+
+    def _serve(self, now: float, budget: int) -> int:
+        woken = self._dirty
+        budget = super()._serve(now, budget)
+        for queue in woken:
+            # A queue that is paused, or has been woken again, gets another dispatch first.
+            if isinstance(queue, RabbitMQQueue) and not (queue.deleted or queue.dirty):
+                queue.trim(now, self.settlement)
+        return budget
+
+
 def create_broker(
     name: str, config: Mapping[str, Any] | BrokerConfig | None = None, *, profile: str | None = None, **options: Any
 ) -> Broker:
     """Create a broker that emulates ``profile``, or a plain one. ``options`` are those of :class:`Broker`."""
     emulation = find_emulation(profile)
-    return Broker(name, config, **options) if emulation is None else EmulatedBroker(name, config, emulation, **options)
+    if emulation is None:
+        return Broker(name, config, **options)
+    broker_class = _RabbitMQBroker if emulation.name == "rabbitmq" else EmulatedBroker
+    return broker_class(name, config, emulation, **options)

@@ -29,11 +29,11 @@ class EmulatedParser(MessageParser):
         scheduled = self._scheduled_time(payload)
         if isinstance(arrival, int):  # The parser returns only the priority if nothing else affects delivery.
             if not scheduled:
-                return self._effective_priority(arrival)
+                return effective_priority(arrival, self._emulation)
             arrival = Arrival(payload, arrival)
         if scheduled or not self._emulation.delivery_delay:
             arrival.due = scheduled
-        arrival.priority = self._effective_priority(arrival.priority)
+        arrival.priority = effective_priority(arrival.priority, self._emulation)
         return arrival
 
     def _scheduled_time(self, payload: bytes) -> float:
@@ -44,11 +44,13 @@ class EmulatedParser(MessageParser):
         timestamp = message_annotations_at(payload, split_header(payload)[1])[0].get(name)
         return timestamp / 1000 if isinstance(timestamp, int) else 0.0
 
-    def _effective_priority(self, priority: int) -> int:
-        levels = self._emulation.priority_levels
-        if levels == 10:
-            return priority
-        return HIGHEST_PRIORITY if levels == 2 and priority > DEFAULT_PRIORITY else DEFAULT_PRIORITY
+
+def effective_priority(priority: int, emulation: Emulation) -> int:
+    """Return the priority by which the product orders a message."""
+    levels = emulation.priority_levels
+    if levels == 10:
+        return priority
+    return HIGHEST_PRIORITY if levels == 2 and priority > DEFAULT_PRIORITY else DEFAULT_PRIORITY
 
 
 def data_sections(payload: bytes) -> list[bytes]:

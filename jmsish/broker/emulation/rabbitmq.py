@@ -1,4 +1,4 @@
-"""Emulates RabbitMQ 4 with quorum queues, and RabbitMQ 3 with its AMQP 1.0 plugin.
+"""Emulates RabbitMQ 4, and RabbitMQ 3 with its AMQP 1.0 plugin.
 
 Error texts follow the real broker's.
 """
@@ -11,28 +11,31 @@ from dataclasses import replace
 from typing import Any, Final
 from urllib.parse import unquote
 
-from jmsish.broker.common.annotations import annotated, rewrite_head
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
+from jmsish.broker.emulation.rabbitmq_dead_letters import DeadLetterRouter
+from jmsish.broker.emulation.rabbitmq_delivery import RabbitMQLink, StoredRabbitMQLink
 from jmsish.broker.emulation.rabbitmq_exchanges import RabbitMQExchanges
-from jmsish.broker.emulation.rabbitmq_management import Declaration, RabbitMQManagement
+from jmsish.broker.emulation.rabbitmq_management import RabbitMQManagement
+from jmsish.broker.emulation.rabbitmq_messages import as_published, with_route
+from jmsish.broker.emulation.rabbitmq_queue import RabbitMQQueue, declaration_of
+from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
+from jmsish.broker.links.transactions import Sink, enqueue, queues_of
 from jmsish.broker.management.node import ManagementNode, RequestSink
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.registry import QUEUE, Topic
-from jmsish.broker.queues.dispatch import Consumer
-from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.entries import Arrival, Entry
 from jmsish.broker.queues.message_parser import address_of, subject_of
 from jmsish.broker.queues.queue import Queue
-from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS, Settlement
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
+from jmsish.broker.server.broker import Broker
 from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
-from jmsish.codec.message import Header, encode_header, split_header
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.sections import sort_sections
-from jmsish.codec.states import MODIFIED_FAILED, RELEASED, AmqpError, DeliveryState, Modified, Released
+from jmsish.codec.states import RELEASED, AmqpError, Modified
 from jmsish.codec.termini import Source, Target
 from jmsish.engine.delivery import Delivery
 from jmsish.engine.link import Link
@@ -70,7 +73,7 @@ class RabbitMQNodes(RabbitMQ3Nodes):
     """Also resolves version 2 addresses, such as ``/queues/NAME``, which never create queues."""
 
     def __init__(self, *arguments: Any) -> None:
-        self.declarations: dict[Queue, Declaration] = {}
+        self.dead_letters = DeadLetterRouter(self)
         self.managed_exchanges = RabbitMQExchanges(self)
         super().__init__(*arguments)
 
@@ -86,23 +89,13 @@ class RabbitMQNodes(RabbitMQ3Nodes):
                 return self._resolve_exchange(name, *keys)
         return super().resolve(address, kind, permissions)
 
-    def delete(self, queue: Queue) -> None:
-        self.declarations.pop(queue, None)
-        super().delete(queue)
-
-    def forward_expired(self, queue: Queue, entry: Entry) -> None:
-        """Move a message on from a declared queue with a dead-letter routing key, unchanged but for its ttl."""
-        if queue not in self.declarations or not queue.settings.expiry_address or not entry.payload:
-            super().forward_expired(queue, entry)
+    def _dispose_of(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
+        """Use the queue's dead-letter exchange, unless a setting of the bundled broker names a target."""
+        if name or declaration_of(queue).dead_letter_exchange is None or queue.deleted or not entry.payload:
+            super()._dispose_of(queue, entry, name, reason, error)
         else:
-            target = self.move_target(queue.settings.expiry_address)
-            payload = _with_route(_with_ttl(entry.payload, None), "", target.name)
-            target.append(payload, entry.block.level.priority)
-
-
-def _with_route(payload: bytes, exchange: str, key: str) -> bytes:
-    """Annotate a message with its exchange and routing key. A queue is reached through the exchange without a name."""
-    return annotated(payload, {"x-exchange": exchange, "x-routing-key": key})
+            assert isinstance(queue, RabbitMQQueue)
+            self.dead_letters.publish(queue, entry.payload, reason, queue.read_delivery_count(entry))
 
 
 def _find_route(handler: IncomingLink, payload: bytes) -> tuple[str, str] | None:
@@ -124,37 +117,8 @@ def _find_route(handler: IncomingLink, payload: bytes) -> tuple[str, str] | None
     return None
 
 
-def _with_ttl(payload: bytes, milliseconds: int | None) -> bytes:
-    def replace_header(head: bytes) -> bytes:
-        header, end = split_header(head)
-        return encode_header((header or Header())._replace(ttl=milliseconds)) + head[end:]
-
-    return rewrite_head(payload, replace_header)
-
-
 def _split(address: str) -> list[str]:
     return [unquote(part) for part in address.split("/")]
-
-
-class QuorumSettlement(Settlement):
-    """Counts every requeue toward ``max_delivery_attempts``, as a quorum queue does.
-
-    This includes a release, which leaves the delivery count in the message's header unchanged.
-    """
-
-    __slots__ = ()
-
-    def apply(self, consumer: Consumer, entry: Entry, outcome: DeliveryState) -> bool:
-        if isinstance(outcome, Released) or (isinstance(outcome, Modified) and not outcome.delivery_failed):
-            history = entry.ensure_history()
-            history.attempts += 1
-            if 0 < consumer.queue.settings.max_delivery_attempts <= history.attempts:
-                self.mark_dead(consumer.queue, entry, TOO_MANY_ATTEMPTS, None)
-                return True
-        return super().apply(consumer, entry, outcome)
-
-    def apply_default(self, consumer: Consumer, entry: Entry, default: DeliveryState | None, *, seen: bool) -> None:
-        super().apply_default(consumer, entry, MODIFIED_FAILED, seen=True)
 
 
 class RabbitMQConnection(EmulatedConnection):
@@ -162,12 +126,16 @@ class RabbitMQConnection(EmulatedConnection):
 
     _nodes: RabbitMQNodes
 
+    def __init__(self, broker: Broker, *arguments: Any) -> None:
+        super().__init__(broker, *arguments)
+        self.outgoing_link_class = RabbitMQLink if broker.store is None else StoredRabbitMQLink
+
     def request_node(self, address: str | None) -> ManagementNode | None:
         if address != "/management":
             return super().request_node(address)
         if self._nodes.attaching is not None and not (self._nodes.attaching.remote_properties or {}).get("paired"):
             raise self.emulation.unsupported("the management address '/management' without a link pair")
-        return RabbitMQManagement(self.broker, self._nodes, self._nodes.declarations, self._nodes.managed_exchanges)
+        return RabbitMQManagement(self.broker, self._nodes, self._nodes.managed_exchanges)
 
     def _check_terminus(self, terminus: Source | Target) -> None:
         if "rabbitmq:volatile-queue" in terminus.capabilities:
@@ -184,13 +152,26 @@ class RabbitMQConnection(EmulatedConnection):
             delivery.payload = sort_sections(delivery.payload)
         if not ReceivedMessage(delivery.payload).body_section():
             raise Rejection(DECODE_ERROR, "message has no body")
-        declaration = None if handler.queue is None else self._nodes.declarations.get(handler.queue)
-        if declaration is not None and (ttl := declaration.arguments.get("x-message-ttl")):
-            delivery.payload = _with_ttl(delivery.payload, ttl)
         with suppress(ValueError):  # The link rejects a message that cannot be read, with the usual error.
-            if handler.sink is None and (route := _find_route(handler, delivery.payload)) is not None:
-                delivery.payload = _with_route(delivery.payload, *route)
+            if handler.sink is None:
+                delivery.payload = as_published(delivery.payload)
+                if (route := _find_route(handler, delivery.payload)) is not None:
+                    delivery.payload = with_route(delivery.payload, *route)
         handler.posted(delivery)
+
+    def on_overflow(self, target: Sink, arrival: int | Arrival, payload: bytes) -> None:
+        """Give a message that ``x-max-length`` has refused to its other queues. Its sender still gets the refusal."""
+        queues = queues_of(target)
+        full = [queue for queue in queues if isinstance(queue, RabbitMQQueue) and queue.refuses()]
+        if not full:
+            return
+        others = TargetQueues(tuple(queue for queue in queues if queue.capacity_error(1, len(payload)) is None))
+        if self.broker.store is None:
+            enqueue(others, arrival, payload)
+        elif others.queues:
+            self.broker.store.send(self, (others, arrival, payload), lambda error: None)
+        for queue in full:
+            self._nodes.dead_letters.publish_refused(queue, payload)
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         handler = link.context
@@ -205,16 +186,12 @@ class RabbitMQConnection(EmulatedConnection):
     def _delete_abandoned(self, handlers: list[Any]) -> None:
         """Delete the auto-delete queues that have lost their last consumer with these links."""
         for queue in {handler.queue for handler in handlers if isinstance(handler, OutgoingLink)}:
-            if (
-                queue in self._nodes.declarations
-                and self._nodes.declarations[queue].auto_delete
-                and not queue.consumers
-            ):
+            if declaration_of(queue).auto_delete and not queue.consumers and not queue.deleted:
                 self._nodes.delete(queue)
 
     def end(self, reason: str = "the connection was lost") -> None:
         super().end(reason)
-        for queue in [queue for queue in self._nodes.declarations if queue.owner is self]:
+        for queue in [queue for queue in self._nodes.queues.values() if queue.owner is self]:
             self._nodes.delete(queue)
 
 

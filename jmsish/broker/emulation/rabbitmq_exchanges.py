@@ -31,6 +31,8 @@ class RabbitMQExchanges:
         self._nodes = nodes
         self._missing_alternates: dict[Exchange, str] = {}
         """RabbitMQ lets an exchange name an alternate that does not exist. These names are not stored."""
+        self._transient: set[Exchange] = set()
+        """The exchanges that a client has declared as not durable."""
 
     def find(self, name: str) -> Exchange | None:
         """Return an exchange. The broker lacks RabbitMQ's ``amq.headers`` until its first use."""
@@ -42,22 +44,30 @@ class RabbitMQExchanges:
     def declare(self, name: str, body: Mapping[str, Any]) -> tuple[str, Any]:
         exchange_type = body.get("type", "direct")
         alternate = body.get("arguments", {}).get("alternate-exchange")
-        is_ordinary = body.get("durable", True) and not body.get("auto_delete") and not body.get("internal")
-        if exchange_type not in TYPES or not is_ordinary:
+        durable = bool(body.get("durable", True))
+        if exchange_type not in TYPES or body.get("auto_delete") or body.get("internal"):
             raise self._nodes.emulation.unsupported(f"the exchange settings {body}")
         if (existing := self.find(name)) is not None:
-            return self._compare(existing, exchange_type, alternate)
+            return self._compare(existing, exchange_type, durable, alternate)
         if not name or name.startswith(_RESERVED):
             return _refuse_reserved(name)
-        exchange = self._nodes.exchanges.create(name, exchange_type, _DURABLE)
+        exchange = self._nodes.exchanges.create(name, exchange_type, ExchangeSettings(durable=durable))
+        if not durable:
+            self._transient.add(exchange)
         if alternate is not None:
             self._missing_alternates[exchange] = str(alternate)
         self._link_alternates()
         return "204", None
 
-    def _compare(self, exchange: Exchange, exchange_type: str, alternate: object) -> tuple[str, Any]:
+    def _compare(self, exchange: Exchange, exchange_type: str, durable: bool, alternate: object) -> tuple[str, Any]:
         current_alternate = self._missing_alternates.get(exchange, exchange.settings.alternate)
-        settings = {"type": (exchange_type, exchange.type), "alternate-exchange": (alternate, current_alternate)}
+        # The bundled broker's own exchanges are not durable without a store, and stand in for both kinds.
+        current_durable = exchange.settings.durable or (durable and exchange not in self._transient)
+        settings = {
+            "type": (exchange_type, exchange.type),
+            "durable": (str(durable).lower(), str(current_durable).lower()),
+            "alternate-exchange": (alternate, current_alternate),
+        }
         for setting, (received, current) in settings.items():
             if received != current:
                 subject = f"inequivalent arg {setting!r} for exchange {exchange.name!r} in vhost '/'"
@@ -77,6 +87,7 @@ class RabbitMQExchanges:
             return _refuse_reserved(name)
         if (exchange := self.find(name)) is not None:
             self._missing_alternates |= dict.fromkeys(exchange.alternate_of, name)
+            self._transient.discard(exchange)
             self._nodes.delete_exchange(exchange)
         return "204", None
 

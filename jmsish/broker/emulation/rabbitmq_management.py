@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.emulation.nodes import EmulatedNodes
+from jmsish.broker.emulation.rabbitmq_arguments import (
+    SINGLE_CONSUMER,
+    SUBSCRIPTION,
+    Declaration,
+    check_arguments,
+    find_unsupported,
+)
 from jmsish.broker.emulation.rabbitmq_exchanges import RabbitMQExchanges
+from jmsish.broker.emulation.rabbitmq_queue import RabbitMQQueue, declaration_of
 from jmsish.broker.management.interfaces import ManagedConnection
 from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.queues.queue import Queue
@@ -23,33 +31,15 @@ from jmsish.errors import JMSError
 from jmsish.message.fields import AMQP_VALUE, MESSAGE_ID, SUBJECT, TO
 
 _REPLY_ADDRESS: Final = "$me"
-_SUBSCRIPTION: Final = "x-jmsish-subscription"
-_SINGLE_CONSUMER: Final = "x-single-active-consumer"
-_KNOWN_ARGUMENTS: Final = {
-    "x-queue-type", "x-delivery-limit", _SINGLE_CONSUMER, "x-expires", "x-message-ttl", "x-overflow",
-    "x-dead-letter-exchange", "x-dead-letter-routing-key", "x-dead-letter-strategy", "x-jmsish-topic",
-    _SUBSCRIPTION,
-}  # fmt: skip
-
-
-@dataclass(frozen=True)
-class Declaration:
-    """What a client has asked of a queue. It is not stored."""
-
-    arguments: Mapping[str, Any]
-    auto_delete: bool = False
-    """Whether the queue is deleted with its last consumer."""
+_CHARACTER_REFERENCE: Final = re.compile(r"&#(?:([0-9]{1,7});)?")
 
 
 class RabbitMQManagement(ManagementNode):
     """Manages queues, exchanges and the bindings between them. Any other request gets the status 501."""
 
-    def __init__(
-        self, broker: Broker, nodes: EmulatedNodes, declarations: dict[Queue, Declaration], exchanges: RabbitMQExchanges
-    ) -> None:
+    def __init__(self, broker: Broker, nodes: EmulatedNodes, exchanges: RabbitMQExchanges) -> None:
         super().__init__(broker)
         self._nodes = nodes
-        self._declarations = declarations
         self._exchanges = exchanges
 
     def add_reply_link(self, connection: ManagedConnection, link: Link, queue: Queue) -> None:
@@ -68,7 +58,7 @@ class RabbitMQManagement(ManagementNode):
             if query == "strict":
                 body = {**body, "strict": True}
             elif query:
-                body = dict(parse_qsl(query, keep_blank_values=True))
+                body = _parse_query(query)
             status, result = self._perform(connection, method, [unquote(part) for part in path.split("/")], body)
         except Rejection as rejection:
             if rejection.error.condition == UNAUTHORIZED_ACCESS:
@@ -87,12 +77,12 @@ class RabbitMQManagement(ManagementNode):
             case "GET", ["", "queues", name]:
                 return "404", f"queue {name!r} in vhost '/' not found"
             case "PUT", ["", "queues", name]:
-                if not body.get("exclusive") and _SUBSCRIPTION not in body.get("arguments", {}):
+                if not body.get("exclusive") and SUBSCRIPTION not in body.get("arguments", {}):
                     _require(connection, "configure", name, "may_create")
                 return "201", self._describe(self._declare(connection, name, body))
             case "DELETE", ["", "queues", name]:
                 if name in queues:
-                    if _SUBSCRIPTION not in self._describe(queues[name])["arguments"]:  # To unsubscribe needs none.
+                    if SUBSCRIPTION not in self._describe(queues[name])["arguments"]:  # To unsubscribe needs none.
                         _require(connection, "configure", name, "may_delete")
                     self._broker.delete_queue(name)
                 return "200", {}
@@ -121,31 +111,25 @@ class RabbitMQManagement(ManagementNode):
 
     def _declare(self, connection: ManagedConnection, name: str, body: Mapping[str, Any]) -> Queue:
         arguments = dict(body.get("arguments", {}))
-        if body.get("strict") and (unsupported := _find_unsupported(arguments)):
+        if unsupported := find_unsupported(arguments, is_strict=bool(body.get("strict"))):
             raise self._nodes.emulation.unsupported(f"the queue arguments {unsupported}")
-        delay = arguments.get("x-message-ttl", 1)
-        if not isinstance(delay, int) or not 0 < delay < 1 << 32:
-            raise ValueError(f"invalid x-message-ttl: {delay!r}")
-        if arguments.keys() - _KNOWN_ARGUMENTS or arguments.get("x-dead-letter-exchange"):
-            raise self._nodes.emulation.unsupported(f"the queue arguments {arguments}")
-        settings = {"exclusive_consumer": bool(arguments.get(_SINGLE_CONSUMER)), "expiry_address": ""}
-        if target := arguments.get("x-dead-letter-routing-key"):
-            settings |= {"expiry_address": target, "dead_letter": target}
-        limit = -1 if arguments.get("x-queue-type") == "classic" else arguments.get("x-delivery-limit", 20)
-        queue = self._nodes.declare(name, {**settings, "max_delivery_attempts": max(limit + 1, 0)})
+        check_arguments(name, arguments)
+        declaration = Declaration(arguments, auto_delete=bool(body.get("auto_delete")))
+        queue = self._nodes.declare(name, declaration.to_settings())
+        assert isinstance(queue, RabbitMQQueue)
         queue.owner = connection if body.get("exclusive") else None
-        self._declarations[queue] = Declaration(arguments, bool(body.get("auto_delete")))
+        queue.declare(declaration)
         return queue
 
     def _describe(self, queue: Queue) -> dict[str, Any]:
-        declaration = self._declarations.get(queue, Declaration({}))
+        declaration = declaration_of(queue)
         arguments = dict(declaration.arguments)
-        # The queue's own setting counts, because it survives a restart, and can come from the broker's configuration.
-        if queue.settings.exclusive_consumer or _SINGLE_CONSUMER in arguments:
-            arguments[_SINGLE_CONSUMER] = queue.settings.exclusive_consumer
+        # The queue's own setting counts, because it can come from the broker's configuration.
+        if queue.settings.exclusive_consumer or SINGLE_CONSUMER in arguments:
+            arguments[SINGLE_CONSUMER] = queue.settings.exclusive_consumer
         return {
             "name": queue.name,
-            "type": declaration.arguments.get("x-queue-type", "quorum"),
+            "type": declaration.type,
             "arguments": arguments,
             "vhost": "/",
             "durable": queue.owner is None,
@@ -158,18 +142,16 @@ class RabbitMQManagement(ManagementNode):
         }
 
 
-def _find_unsupported(arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments that the emulation could accept, but not honour."""
-    queue_type = arguments.get("x-queue-type", "quorum")
-    is_honoured = {
-        "x-queue-type": queue_type in ("quorum", "classic"),
-        "x-delivery-limit": queue_type != "classic",
-        "x-expires": False,
-        "x-message-ttl": arguments.get("x-message-ttl") != 0,
-        "x-dead-letter-exchange": not arguments.get("x-dead-letter-exchange")
-        and "x-dead-letter-routing-key" in arguments,
-    }
-    return {key: value for key, value in arguments.items() if not is_honoured.get(key, key in _KNOWN_ARGUMENTS)}
+def _parse_query(query: str) -> dict[str, str]:
+    """Decode a query as RabbitMQ does: first its percent signs, and then character references such as ``&#38;``."""
+
+    def decode_reference(reference: re.Match[str]) -> str:
+        if reference[1] is None:
+            raise ValueError(f"failed to dissect query {query!r}")
+        return chr(int(reference[1]))
+
+    pairs = parse_qsl(query, keep_blank_values=True)
+    return {name: _CHARACTER_REFERENCE.sub(decode_reference, value) for name, value in pairs}
 
 
 def _require(connection: ManagedConnection, access: str, name: str, permission: str, kind: str = "queue") -> None:

@@ -390,6 +390,7 @@ class IncomingLink:
         reason = routed.capacity_error(1, len(payload))
         if reason is not None:
             exchange.count_overflow()
+            self._connection.on_overflow(routed, arrival, payload)
             raise Rejection(RESOURCE_LIMIT_EXCEEDED, reason)
         if not isinstance(arrival, int) and arrival.due:
             _check_delay_allowed(routed.live_queues)
@@ -400,6 +401,8 @@ class IncomingLink:
         if reason is not None:
             deleted = isinstance(queue, Queue) and queue.deleted
             condition = RESOURCE_DELETED if deleted else RESOURCE_LIMIT_EXCEEDED
+            if not deleted:
+                self._connection.on_overflow(queue, arrival, delivery.payload)
             raise Rejection(condition, reason)
         if isinstance(queue, Queue) and not isinstance(arrival, int) and arrival.due:
             _check_delay_allowed((queue,))

@@ -124,6 +124,11 @@ class OutgoingLink(Consumer):
         self.connection.stalled.append(self)
         return False
 
+    @property
+    def spare_credit(self) -> int:
+        """How many more messages the queue may hand to this link."""
+        return max(self.link.credit, 0)
+
     def is_output_blocked(self) -> bool:
         link = self.link
         return link.credit > 0 and (self.connection.output_space <= 0 or link.session.blocks(link))

@@ -93,11 +93,13 @@ class Catalog:
 
     # --- queues
 
-    def create_queue(self, name: str, settings: QueueSettings, host: QueueHost, owner: object) -> StoredQueue:
+    def create_queue(
+        self, queue_class: type[StoredQueue], name: str, settings: QueueSettings, host: QueueHost, owner: object
+    ) -> StoredQueue:
         queue_id = self._stored_ids.pop(name, 0)
         if not queue_id and _can_be_durable(name) and name not in self._non_durable:
             queue_id = self._next_queue_id()
-        queue = StoredQueue(name, replace(settings, durable=bool(queue_id)), host, owner, self.journal, queue_id)
+        queue = queue_class(name, replace(settings, durable=bool(queue_id)), host, owner, self.journal, queue_id)
         queue.definition_changed()
         return queue
 
@@ -195,7 +197,7 @@ class Catalog:
     def _describe_queue(self, queue: StoredQueue) -> dict[str, Any]:
         settings = asdict(queue.settings)
         settings["max_bytes"] = settings.pop("max_octets")
-        value: dict[str, Any] = {"id": queue.id, "settings": settings}
+        value: dict[str, Any] = {"id": queue.id, "settings": settings, **queue.describe_extensions()}
         if queue.peer is not None:
             value["redirect"] = {"peer": queue.peer.name, "position": queue.redirect_position}
         subscription = self.nodes.subscriptions.of(queue)

@@ -57,6 +57,10 @@ class StoredOutgoingLink(OutgoingLink):
         default = self.default_outcome
         return self.presettled and self.transaction is None and (default is None or isinstance(default, Accepted))
 
+    @property
+    def spare_credit(self) -> int:
+        return max(self.link.credit - len(self._pending), 0)
+
     def can_take(self) -> bool:
         if self._pending:
             limit = min(_MAX_PENDING, self.link.credit, self._max_unsettled - len(self.link.session.outgoing))

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from sys import getsizeof
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from jmsish.broker.common.memory_budget import INDEX_BYTES, MESSAGE_OVERHEAD
 from jmsish.broker.config.settings import QueueSettings
@@ -152,6 +152,13 @@ class StoredQueue(Queue):
     def definition_changed(self) -> None:
         if self.id:
             self.journal.define(QUEUE, self.name)
+
+    def describe_extensions(self) -> dict[str, Any]:
+        """Return what an emulation adds to the queue's stored definition."""
+        return {}
+
+    def restore_extensions(self, definition: dict[str, Any]) -> None:
+        """Apply what an emulation has added to the queue's stored definition."""
 
     def change(self, settings: QueueSettings) -> None:
         if settings != self.settings:
@@ -572,8 +579,12 @@ class StoredQueue(Queue):
         super()._remove(entry)
         self.reset_mark_if_idle()
 
+    @property
+    def _forwards_expired(self) -> bool:
+        return bool(self.settings.expiry_address)
+
     def _expire(self, entry: Entry) -> None:
-        if self.settings.expiry_address and isinstance(entry.history, StoredHistory) and not self.deleted:
+        if self._forwards_expired and isinstance(entry.history, StoredHistory) and not self.deleted:
             self._move_out(_Outbound(entry, entry.history, None))
         else:
             super()._expire(entry)

@@ -158,6 +158,8 @@ class Recovery:
             subscriptions = self._nodes.subscriptions
             queue = subscriptions.restore(name, stored["name"], stored["client_id"], spec, source, stored["shared"])
         queue.change(QueueSettings.from_mapping(value["settings"], f"the queue {name!r}"))
+        assert isinstance(queue, StoredQueue)
+        queue.restore_extensions(value)
 
     def _exchange_of_subscription(self, stored: dict[str, Any]) -> Exchange:
         name, exchange_type = stored["exchange"], stored["exchange_type"]

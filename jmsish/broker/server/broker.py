@@ -34,6 +34,7 @@ from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueVi
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.persistence.catalog import Catalog
 from jmsish.broker.persistence.operation_writer import OperationWriter
+from jmsish.broker.persistence.queue import StoredQueue
 from jmsish.broker.persistence.recovery import Recovery
 from jmsish.broker.queues.dispatch import reset_dispatch, serve
 from jmsish.broker.queues.entries import Entry
@@ -95,6 +96,8 @@ class Broker:
     high_water = HIGH_WATER
     connection_class: type[ServerConnection] = ServerConnection
     settlement_class: type[Settlement] = Settlement
+    queue_class: type[Queue] = Queue
+    stored_queue_class: type[StoredQueue] = StoredQueue
     tap: ConnectionTap | None = None
 
     def __init__(
@@ -392,8 +395,9 @@ class Broker:
     # --- called by queues, nodes, links and connections
 
     def create_queue(self, name: str, settings: QueueSettings, owner: object) -> Queue:
-        create = Queue if self._catalog is None else self._catalog.create_queue
-        return create(name, settings, self, owner)
+        if self._catalog is None:
+            return self.queue_class(name, settings, self, owner)
+        return self._catalog.create_queue(self.stored_queue_class, name, settings, self, owner)
 
     @property
     def store_version(self) -> int:

@@ -19,13 +19,13 @@ from jmsish.broker.links.authorization import UserCheckingParser
 from jmsish.broker.links.coordinator import ControlLink
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import AbandonJob, OutgoingLink, apply_disposition, may_requeue
-from jmsish.broker.links.transactions import ROLLBACK, Transaction
+from jmsish.broker.links.transactions import ROLLBACK, Sink, Transaction
 from jmsish.broker.management.leases import Leases
 from jmsish.broker.nodes.filters import Filters
 from jmsish.broker.nodes.temporary import TemporaryNodes
 from jmsish.broker.persistence.outgoing import StoredOutgoingLink
 from jmsish.broker.queues.dispatch import request_messages
-from jmsish.broker.queues.entries import Entry
+from jmsish.broker.queues.entries import Arrival, Entry
 from jmsish.broker.queues.message_parser import MessageParser
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue
@@ -372,6 +372,9 @@ class ServerConnection(BaseConnection):
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
         """Parse the filters of a source."""
         return Filters.parse(requested)
+
+    def on_overflow(self, target: Sink, arrival: int | Arrival, payload: bytes) -> None:
+        """Do nothing. An emulation does what its product does with a message that is refused for a full queue."""
 
     def create_parser(self) -> MessageParser:
         """Return the message parser for a new incoming link."""

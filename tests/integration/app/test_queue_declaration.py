@@ -57,12 +57,12 @@ class TestArtemisNames(Embedded, ArtemisNameScenarios):
         ("jmsish", "overflow", "reject-publish"),
         ("artemis", "last-value-key", "id"),
         ("artemis", "durable", False),
-        ("rabbitmq", "x-max-length", 5),
+        ("rabbitmq", "x-max-length-bytes", 5),
         ("rabbitmq", "x-queue-type", "stream"),
         ("rabbitmq", "x-expires", 1000),
         ("rabbitmq", "x-message-ttl", 0),
-        ("rabbitmq", "x-dead-letter-exchange", "amq.topic"),
-        ("rabbitmq", "x-dead-letter-exchange", ""),
+        ("rabbitmq", "x-max-priority", 9),
+        ("rabbitmq", "x-consumer-timeout", 60_000),
     ],
 )
 def test_argument_that_cannot_be_honoured_is_refused(profile, key, value):

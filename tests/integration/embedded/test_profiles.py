@@ -23,7 +23,7 @@ EXPECTED_FAILURES = {
     "activemq": {"acknowledge-003", "outcome-modified", "redelivery-008", "redelivery-010"},  # counts per consumer
     "broker-j": {"outcome-rejected"},
     "qpidd": {},
-    "rabbitmq": {},
+    "rabbitmq": {"outcome-released"},  # flags a released message as redelivered
     "rabbitmq-3": {
         "redelivery-009", "redelivery-010", "acknowledge-003", "acknowledge-004", "outcome-modified"
     },  # has no delivery count
