@@ -1,9 +1,8 @@
 """A transacted session with the client and the embedded broker on Qpid Proton.
 
-    pip install '.[proton]'
     python examples/proton_engine.py [amqp://host]
 
-Set PN_TRACE_FRM=1 to see Proton's own frame trace.
+docs/how-to/proton.md says how to install Proton. Set PN_TRACE_FRM=1 to see Proton's own frame trace.
 """
 
 import sys
@@ -14,7 +13,7 @@ import jmsish
 try:
     import proton
 except ImportError:
-    sys.exit("This example needs the proton extra and a C compiler: pip install '.[proton]'")
+    sys.exit("This example needs Proton: pip install '.[proton]', or without a compiler, see docs/how-to/proton.md")
 
 from jmsish.proton import from_proton, to_proton
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from jmsish._util.extras import install_hint
+from jmsish._util.extras import PROTON_ADVICE
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.message.snapshot import encode_snapshot
 from jmsish.errors import MessageFormatError
@@ -20,9 +20,7 @@ from jmsish.types import Array, Described
 try:
     import proton
 except ImportError as error:
-    raise ImportError(
-        f"python-qpid-proton is required but cannot be imported ({error}); install it with: {install_hint('proton')}"
-    ) from error
+    raise ImportError(f"python-qpid-proton is required but cannot be imported ({error}); {PROTON_ADVICE}") from error
 
 __all__ = ["from_proton", "to_proton"]
 

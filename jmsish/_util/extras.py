@@ -22,3 +22,11 @@ def install_hint(extra: str) -> str:
     someone else's package. Double quotes work in POSIX shells and on Windows.
     """
     return f'pip install "{REQUIREMENTS[extra]}"'
+
+
+# Proton has no wheel for Linux, so pip alone fails on a machine without a compiler.
+PROTON_ADVICE = (
+    f"install it with: {install_hint('proton')}, which usually needs a C compiler. Without one, install your "
+    "distribution's package (on Debian, python3-qpid-proton), and create the environment with: "
+    "/usr/bin/python3 -m venv --system-site-packages .venv"
+)

@@ -46,14 +46,14 @@ def test_unknown_engine_raises(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("module", "reason", "refusals"), [("None", "cannot be imported", 4), ("Old", "0.37.0 is installed", 3)]
+    ("module", "reason", "refusals"), [("None", "cannot be imported", 4), ("Old", "0.39.0 is installed", 3)]
 )
 def test_unavailable_proton_gives_the_install_command(module, reason, refusals):
     """Only the engine refuses an old Proton; the converters accept it."""
     program = f"""
 import sys
 class Old:
-    VERSION = (0, 37, 0)
+    VERSION = (0, 39, 0)
 sys.modules["proton"] = {module}
 import jmsish
 with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url):
@@ -71,6 +71,7 @@ with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url):
     errors = run_python("-c", program).stdout.splitlines()
     assert len(errors) == refusals
     assert all(reason in error and 'pip install "python-qpid-proton>=0.40,<0.41"' in error for error in errors)
+    assert all("python3-qpid-proton" in error and "--system-site-packages" in error for error in errors)
 
 
 @needs_proton

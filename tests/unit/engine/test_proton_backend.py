@@ -82,6 +82,16 @@ def test_nul_characters_are_preserved():
     assert (link.name, link.remote_source, link.remote_target, detached[3]) == ("n\0m", source, target, error)
 
 
+def test_repeated_flow_is_written_once_each_time():
+    peer, link = receiving(credit=5)
+    for _ in range(3):
+        link.session.write_link_flow(link)
+        link.session.write_flow()
+        link_flow, session_flow = peer.read()
+        assert (link_flow.handle, link_flow.link_credit) == (0, 5)
+        assert (session_flow.name, session_flow.handle) == ("flow", None)
+
+
 def test_frame_that_proton_rejects_closes_the_connection():
     peer = RawPeer(channel_max=0xFFFF).open()
     [close] = peer.send("begin", 40_000, next_outgoing_id=0, incoming_window=1, outgoing_window=1)
