@@ -14,9 +14,11 @@ from sphinx.addnodes import desc
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+from jmsish._version import VERSION  # noqa: E402
 from jmsish.cli.main import COMMANDS, build_parser  # noqa: E402
 
 project = "jmsish"
+version = release = VERSION
 author = "The jmsish developers"
 copyright = "the jmsish developers"
 
@@ -43,7 +45,7 @@ napoleon_use_ivar = True
 toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
-html_title = "jmsish"
+html_title = f"jmsish {VERSION}"
 html_show_sphinx = False
 html_static_path = ["_static"]
 html_css_files = ["manual.css"]
