@@ -8,20 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.jms.api import API_VARIANTS, Api
+from tests.support.jms.hooks import api as api
 from tests.support.jms.hooks import pytest_pyfunc_call as pytest_pyfunc_call
 from tests.support.relay import vacant_port
-
-QUICK_VARIANTS = ("sync-tcp", "aio-vm")
-
-
-@pytest.fixture(
-    params=[pytest.param(name, marks=[pytest.mark.slow] * (name not in QUICK_VARIANTS)) for name in API_VARIANTS]
-)
-def api(request: pytest.FixtureRequest) -> Api:
-    """Return each combination of API and transport. The quick run has each API and each transport once."""
-    api_class, transport = API_VARIANTS[request.param]
-    return api_class(transport)
 
 
 @pytest.fixture

@@ -6,8 +6,15 @@ import pytest
 
 from tests.support.jms.api import API_VARIANTS, Api
 
+# These two pairs have each API and each transport once. The README's command and CI run them, and tox runs all four.
+MAIN_PAIRS = ("sync-tcp", "aio-vm")
+PAIRS = [
+    pytest.param(name, marks=[] if name in MAIN_PAIRS else [pytest.mark.slow, pytest.mark.extra_pair])
+    for name in API_VARIANTS
+]
 
-@pytest.fixture(params=API_VARIANTS)
+
+@pytest.fixture(params=PAIRS)
 def api(request: pytest.FixtureRequest) -> Api:
     """Return each combination of API and transport, with a fresh broker."""
     api_class, transport = API_VARIANTS[request.param]

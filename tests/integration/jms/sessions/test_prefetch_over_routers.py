@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.jms.api import Api
+from tests.support.jms.hooks import PAIRS
 from tests.support.jms.routed import ROUTED_VARIANTS, RoutedApi
 from tests.support.jms.steps import create_env, expect, send
 from tests.support.scenarios.prefetch_scenarios import PrefetchScenarios
@@ -16,7 +17,7 @@ class TestOverRouters(PrefetchScenarios):
     pass
 
 
-@pytest.fixture(params=ROUTED_VARIANTS)
+@pytest.fixture(params=PAIRS)
 def api(request: pytest.FixtureRequest) -> Iterator[Api]:
     api_class, transport = ROUTED_VARIANTS[request.param]
     yield api_class(transport)
