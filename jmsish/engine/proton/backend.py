@@ -50,6 +50,7 @@ from jmsish.engine.session import EngineSession
 
 _MASK = 0xFFFFFFFF
 _ACCEPTED = ACCEPTED.encoded[2]  # A state's descriptor code is also its type in Proton.
+_MAX_CHANNEL = 32_767  # Proton's own limit.
 _MAX_TXN_ID = 64  # For the fast path. The specification allows 32 bytes, but Artemis uses 36.
 _TRANSFER_OVERHEAD = 96  # Upper bound for one of Proton's transfer frames, excluding its payload and state.
 
@@ -130,7 +131,7 @@ class ProtonBackend(Backend):
     def write_open(self, engine: Engine, body: bytes) -> int:
         if self._opened or self._transport.failed:  # See _begin.
             return self._write(frame(0, body))
-        connection, transport = self._transport.connection, self._transport.pointer
+        connection = self._transport.connection
         exact = {
             0: values.set_text(pn.connection_set_container, connection, engine.container_id),
             1: values.set_text(pn.connection_set_hostname, connection, engine.hostname),
@@ -140,8 +141,10 @@ class ProtonBackend(Backend):
             8: values.set_symbols(pn.connection_desired_capabilities(connection), engine.desired_capabilities),
             9: values.set_map(pn.connection_properties(connection), engine.properties),
         }
-        pn.transport_set_channel_max(transport, engine.channel_max)
-        data = patch_frame(self._open(), _missing_fields(body, exact))
+        changes = _missing_fields(body, exact)
+        # Only the engine enforces channel-max, so that a broker can refuse one session and keep the connection.
+        changes[3] = encode_ushort(min(engine.channel_max, _MAX_CHANNEL))
+        data = patch_frame(self._open(), changes)
         return self._write(data if len(data) <= MIN_MAX_FRAME_SIZE else frame(0, body))
 
     def _open(self) -> bytes:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import ctypes
 from collections.abc import Callable
-from ctypes import c_bool, c_int, c_size_t, c_ssize_t, c_uint16, c_uint32, c_uint64
+from ctypes import c_bool, c_int, c_size_t, c_ssize_t, c_uint32, c_uint64
 from typing import Any, NewType
 
 from jmsish.engine.proton.library import load_library
@@ -138,6 +138,5 @@ transport_pop: Callable[[Pointer, int], object] = _bind("transport_pop", None, _
 transport_push: Callable[[Pointer, bytes | Pointer, int], int] = _bind(
     "transport_push", c_ssize_t, _PTR, _PTR, c_size_t
 )
-transport_set_channel_max: Callable[[Pointer, int], object] = _bind("transport_set_channel_max", c_int, _PTR, c_uint16)
 transport_set_max_frame: Callable[[Pointer, int], object] = _bind("transport_set_max_frame", None, _PTR, c_uint32)
 transport_unbind: Callable[[Pointer], int] = _bind("transport_unbind", c_int, _PTR)

@@ -92,6 +92,19 @@ def test_repeated_flow_is_written_once_each_time():
         assert (session_flow.name, session_flow.handle) == ("flow", None)
 
 
+@pytest.mark.parametrize(("limit", "announced"), [(0, 0), (4095, 4095), (0xFFFF, 32_767)])
+def test_announced_channel_max_is_within_protons_limit(limit, announced):
+    assert Pair(server={"channel_max": limit}).open().client.remote.channel_max == announced
+
+
+def test_session_above_the_announced_limit_is_left_to_the_engine():
+    peer = RawPeer(channel_max=0).open()
+    peer.engine.channel_max = 1  # As the broker does for a user with max_sessions.
+    peer.begin(0)
+    peer.begin(1)
+    assert peer.engine.error is None
+
+
 def test_frame_that_proton_rejects_closes_the_connection():
     peer = RawPeer(channel_max=0xFFFF).open()
     [close] = peer.send("begin", 40_000, next_outgoing_id=0, incoming_window=1, outgoing_window=1)
