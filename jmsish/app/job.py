@@ -252,6 +252,11 @@ class Job:
     def needs_handler(self) -> bool:
         return self.sends is None and self.removal is None
 
+    @property
+    def is_paused(self) -> bool:
+        """Whether the handler has reported an outage, and is to be called again."""
+        return self.needs_handler and self.progress.paused_at is not None
+
     def create_context(self) -> ListenerContext:
         source = self.listener.settings.source
         context = ListenerContext(self.message, self.progress.attempts + 1)

@@ -8,6 +8,7 @@ message that is alone has the retries, the pauses and the dead letter of any oth
     a redelivery arrives                         add              it ends the list, and goes alone afterwards
     a delayed copy arrives                       add_retry        it goes alone afterwards, and the list goes on filling
     the handler fails                            halve            each half is tried, in order
+    ``context.fail`` pauses several messages     on_pause         they form a part, as if their call had raised
     the first message is due for a dead letter   set_first_apart  it goes alone, and the rest follows
 
 A pause does not show its cause, so ``on_pause`` tries the explanations in turn. The first row that applies decides:
@@ -26,6 +27,7 @@ from typing import NamedTuple
 
 from jmsish.app.history import FIRST_DELIVERY
 from jmsish.app.job import Job
+from jmsish.app.policy import Cause, ClaimHeld
 
 # A rate limit may allow one call after each wait, which a single message must not use up. One repeat would be too few,
 # because another process can take that call first.
@@ -35,6 +37,14 @@ _MAX_REPEATS = 3
 def may_join_list(job: Job) -> bool:
     """Return whether a message may share a call. A redelivery may be the one that has crashed a process."""
     return job.history is FIRST_DELIVERY
+
+
+def is_pausing(job: Job) -> bool:
+    """Return whether a message's failure is a pause that it can wait out for the rest of its list."""
+    assert job.failure is not None
+    # With a ``max_pause`` of 0, the policy would dead-letter the message, which may be innocent.
+    may_pause = job.listener.policy.max_pause != 0 or isinstance(job.failure.error, ClaimHeld)
+    return job.failure.cause is Cause.UNAVAILABLE and may_pause
 
 
 class Part(NamedTuple):

@@ -10,8 +10,7 @@ from jmsish.aio.worker.receiver import Abandoned
 from jmsish.aio.worker.unit import Unit
 from jmsish.app.dead_letters import read_retry
 from jmsish.app.job import Job
-from jmsish.app.lists import ListPlan, Part, may_join_list
-from jmsish.app.policy import Cause, ClaimHeld
+from jmsish.app.lists import ListPlan, Part, is_pausing, may_join_list
 from jmsish.app.uncounted import UncountedMessages
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
@@ -215,7 +214,7 @@ class ListUnit(Unit):
             raise
         finally:
             first.followers = ()
-        await self._settle_call(jobs)
+        await self._settle_call(plan, part)
 
     async def _prepare_call(self, plan: ListPlan, part: Part) -> bool:
         """Wait out a pause, and get a permit. Return False if the part has gone back to the plan instead."""
@@ -242,16 +241,9 @@ class ListUnit(Unit):
         """Give a failed part back to the plan, without using an attempt. Its first message waits out a pause."""
         first = part.jobs[0]
         first.record_handler_error(error)
-        failure = first.failure
-        assert failure is not None
-        # With a ``max_pause`` of 0, the policy would dead-letter the first message, which may be innocent.
-        may_pause = first.listener.policy.max_pause != 0 or isinstance(error, ClaimHeld)
-        if failure.cause is Cause.UNAVAILABLE and may_pause:
-            # Begin the pause anew, so that only a call of the message's own can end in a dead letter at ``max_pause``.
-            first.progress.paused_at = None
-            first.progress.pauses = 0
-            self._decide(first)
-            plan.on_pause(part, has_retry_after=failure.retry_after is not None)
+        if is_pausing(first):
+            has_retry_after = self._pause_first(part.jobs)
+            plan.on_pause(part, has_retry_after)
         else:
             first.failure = None
             self._state.permits.end_call(self, self._now())
@@ -261,18 +253,48 @@ class ListUnit(Unit):
                 job.remember()
             plan.halve(part)
 
+    def _pause_first(self, jobs: list[Job]) -> bool:
+        """Have the first message wait out a pause for all of them. Return whether the pause has a ``retry_after``."""
+        first = jobs[0]
+        assert first.failure is not None
+        longest_wait = max(job.failure.retry_after or 0 for job in jobs if job.failure is not None)
+        first.failure = first.failure._replace(retry_after=longest_wait or None)
+        for job in jobs[1:]:
+            job.failure = None
+        # Begin the pause anew, so that only a call of the message's own can end in a dead letter at ``max_pause``.
+        first.progress.paused_at = None
+        first.progress.pauses = 0
+        self._decide(first)
+        return longest_wait > 0
+
+    def _record_reported(self, plan: ListPlan, failed: Part) -> list[Job]:
+        """Decide about the messages that a call has passed to ``fail``. Return those to be resolved alone."""
+        paused = [job for job in failed.jobs if is_pausing(job)]
+        others = [job for job in failed.jobs if not is_pausing(job)]
+        for job in others:
+            self._decide(job)
+        if not paused:
+            return others
+        has_retry_after = self._pause_first(paused)
+        if len(paused) > 1 and not any(job.needs_handler for job in others):
+            plan.on_pause(failed._replace(jobs=paused), has_retry_after)
+            return others
+        # A retry must be alone. The paused messages go alone too, and so keep their places among the retries.
+        for job in paused:
+            job.backoff = paused[0].backoff
+        return failed.jobs
+
     # Settling
 
-    async def _settle_call(self, jobs: list[Job]) -> None:
-        """Commit the messages of a call that has returned, and then resolve those that it has passed to ``fail``."""
-        succeeded = [job for job in jobs if job.failure is None]
-        failed = [job for job in jobs if job.failure is not None]
+    async def _settle_call(self, plan: ListPlan, part: Part) -> None:
+        """Commit the messages of a call that has returned, and then turn to those that it has passed to ``fail``."""
+        succeeded = [job for job in part.jobs if job.failure is None]
+        failed = [job for job in part.jobs if job.failure is not None]
         # Decide first, because a handler's failure uses an attempt even if the connection is gone.
-        for job in failed:
-            self._decide(job)
+        alone = self._record_reported(plan, part._replace(jobs=failed))
         with self._put_first(succeeded):
             await self._settle_list(succeeded)
-        await self._resolve_together(failed)
+        await self._resolve_together(alone)
 
     async def _settle_list(self, jobs: list[Job]) -> None:
         following = next(iter(self._jobs[len(jobs) :]), None)
@@ -301,6 +323,15 @@ class ListUnit(Unit):
                 self._check_wanted()
                 job.check_expiry()
             with self._put_first([job]):
-                await self._try_alone(job)
+                await self._take_turn(job)
             if job in self._jobs:
                 due_at[job] = self._now() + (job.backoff or 0)
+
+    async def _take_turn(self, job: Job) -> None:
+        """Make one try at a message, and stay with it while it is paused, so that only one message probes an outage."""
+        # The wait for its turn does not count toward the message's ``max_pause``.
+        if job.is_paused:
+            job.progress.paused_at = self._now()
+        await self._try_alone(job)
+        while job.is_paused and job in self._jobs:
+            await self._try_alone(job)

@@ -57,12 +57,14 @@ def above_one_call_a_second(call):
     return call.time < call.earlier_successes
 
 
+REPORTING = "list with context.fail"
 MODES = {
     "single": {},
     "concurrent": {"concurrency": 3},
     "automatic batch": {"batch_size": "auto"},
     "shared commit": {"concurrency": 3, "batch_size": "shared"},
     "list": {"list_size": 12},
+    REPORTING: {"list_size": 12},
 }
 FAULTS = {
     "bad message": Fault(KeyError, on_guilty, 3, dead=(GUILTY,)),
@@ -84,6 +86,8 @@ def list_cases():
     surroundings = list(itertools.product(("ungrouped", "grouped"), BROKERS))
     count = len(surroundings) if os.environ.get("JMSISH_MODES") == "all" else 1
     cases = itertools.product(MODES, FAULTS, ("plain", "inbox"))
+    # The inbox refuses `context.fail`.
+    cases = [(mode, fault, storage) for mode, fault, storage in cases if (mode, storage) != (REPORTING, "inbox")]
     return [(*case, *each) for case in cases for each in choose.sample(surroundings, count)]
 
 
@@ -120,11 +124,16 @@ def test_every_mode_has_the_same_outcome_in_time(engine, mode, fault_name, stora
     )
     def handle(_, context):
         bodies = [message.body for message in context.messages]
-        if fault.strikes(Call(bodies, round(clock() - started_at, 3), len(successes))):
+        call = Call(bodies, round(clock() - started_at, 3), len(successes))
+        if mode == REPORTING:
+            bodies = report_failures(context, fault, call)
+            if not bodies:
+                return
+        elif fault.strikes(call):
             raise fault.error()
         if GUILTY in bodies:
             # Without the inbox, a list has no `context.send`.
-            sender = template if (mode, storage) == ("list", "plain") else context
+            sender = template if "list_size" in MODES[mode] and storage == "plain" else context
             sender.send("audit", GUILTY)
         if storage == "inbox":
             context.state["db"].execute(text("INSERT INTO stored VALUES (:body)"), [{"body": each} for each in bodies])
@@ -157,10 +166,21 @@ def test_every_mode_has_the_same_outcome_in_time(engine, mode, fault_name, stora
         stored += db.scalars(text("SELECT body FROM stored ORDER BY rowid"))
     good = [body for body in BODIES if body not in fault.dead]
     assert sorted(stored) == good
-    if "concurrency" not in MODES[mode]:
+    if (mode, fault_name) == (REPORTING, "stop"):
+        # The rest of a call overtakes the one message that has failed in it.
+        assert stored == sorted(good, key=lambda body: body == GUILTY)
+    elif "concurrency" not in MODES[mode]:
         assert stored == good
     elif grouping == "grouped" and broker not in SPREADS_GROUPS:
         assert sort_by_group(stored) == sort_by_group(good)
+
+
+def report_failures(context, fault, call):
+    """Pass each message that the fault strikes to `context.fail`, and return the other bodies."""
+    for index, body in enumerate(call.bodies):
+        if fault.strikes(call._replace(bodies=[body])):
+            context.fail(index, fault.error())
+    return [body for index, body in enumerate(call.bodies) if index not in context.failed]
 
 
 def sort_by_group(bodies):

@@ -164,6 +164,71 @@ class TestRequeue:
         assert service.dead == ["a"]
 
 
+def run_outage(is_reported, retry_after, max_pause):
+    """Let 20 messages meet an outage of 30 seconds. Return the service, and the bodies of its dead letters."""
+
+    def call_api(bodies, context):
+        if service.now >= 30:
+            return
+        if not is_reported:
+            raise jmsish.DependencyDown(retry_after=retry_after)
+        report(bodies, pause_for(retry_after))(bodies, context)
+
+    with Service() as service:
+        service.send(numbers(20))
+        service.start(call_api, list_size=20, max_pause=max_pause)
+        service.advance(40)
+        return service, service.dead
+
+
+class TestFailInAnOutage:
+    @pytest.mark.slow
+    @pytest.mark.parametrize("max_pause", [None, 10])
+    @pytest.mark.parametrize("retry_after", [None, 4])
+    def test_has_the_same_effect_as_raising(self, retry_after, max_pause):
+        raising, expected_dead = run_outage(False, retry_after, max_pause)
+        reporting, dead = run_outage(True, retry_after, max_pause)
+        assert reporting.calls == raising.calls
+        assert reporting.times == raising.times
+        assert reporting.worker.health.paused == raising.worker.health.paused
+        assert dead == expected_dead
+
+    def test_longest_retry_after_applies_and_only_the_paused_messages_come_again(self, service):
+        errors = {"a": pause_for(1)("a"), "c": jmsish.DeadLetter(), "d": pause_for(9)("d")}
+        service.send("abcd")
+        service.start(report(errors, errors.pop))
+        service.advance(0)
+        assert service.dead == ["c"]
+        assert "is paused" in service.worker.health.problem
+        service.advance(9)
+        assert spell(service.calls) == "abcd ad"
+        assert service.times == [0, 9]
+
+    @pytest.mark.parametrize(
+        ("retried", "calls"), [("a", "a a a a b b c d"), ("abcd", "a a a a b b c d"), ("b", "a a a b b b c d")]
+    )
+    def test_one_message_probes_beside_retries_and_each_has_its_own_max_pause(self, service, retried, calls):
+        def choose_error(body):
+            return KeyError() if body in retried and service.now == 0 else jmsish.DependencyDown()
+
+        def call_api(bodies, context):
+            if service.now < 5:
+                report(bodies, choose_error)(bodies, context)
+
+        service.send("abcd")
+        service.start(call_api, max_pause=3, max_backoff=1)
+        service.advance(5)
+        assert spell(service.calls[1:]) == calls
+        assert service.dead == ["a"]
+
+    def test_max_pause_of_zero_costs_only_the_reported_messages(self, service):
+        service.send("abcd")
+        service.start(report("bd", jmsish.DependencyDown), max_pause=0)
+        service.advance(0)
+        assert spell(service.calls) == "abcd"
+        assert service.dead == ["b", "d"]
+
+
 class TestFail:
     def test_backoffs_run_together_and_later_messages_wait(self, service):
         service.send("abcdef")

@@ -9,13 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import jmsish
-from tests.interop.support import on_brokers, slow
+from tests.interop.support import drain_queue, on_brokers, slow
 from tests.support.app import TIMEOUT, blocking_api, run_until, take, wait_for
 from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.list_scenarios import (
     ListScenarios,
     collect,
     fail_on,
+    report,
     run_on_virtual_time,
     send_backlog,
 )
@@ -84,6 +85,20 @@ def test_stops_during_a_pause_spend_no_low_delivery_limit_on_order(server, site,
             with run_on_virtual_time(worker):
                 wait_for(lambda worker=worker: worker.health.paused)
         wait_for(lambda: jms.queue_info(site.source).available == kept)
+
+
+@on_brokers("rabbitmq:quorum")
+def test_stop_during_the_second_retry_returns_the_messages_in_their_order(site, app):
+    """A quorum queue keeps the order in which messages go back, whereas the bundled broker restores its own."""
+
+    def fail_and_pause_on_b(bodies, context):
+        report(bodies, jmsish.DependencyDown if bodies == ["b"] else KeyError)(bodies, context)
+
+    send_backlog(site, "abc")
+    worker = app.Worker(site.url)
+    collect(site, worker, fail_and_pause_on_b, list_size=3, list_wait=TIMEOUT)
+    run_until(worker, paused=1)
+    assert drain_queue(site.url, site.source, 3) == [*"abc"]
 
 
 def _run_up_to(site, worker, last):
