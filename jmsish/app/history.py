@@ -101,7 +101,7 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     # No client can see a limit that a server's policy sets, so a ``max_deliveries`` that the application has chosen
     # stands for the queue's limit.
     knows_queue_limit = returns > 0 and policy.has_chosen_limit
-    max_returns = max(MAX_RETURNS, policy.max_deliveries - 1)
+    max_returns = count_max_returns(policy)
     is_near_deletion = returns >= max_returns or (knows_queue_limit and failures >= policy.max_deliveries)
 
     reason = None
@@ -132,6 +132,11 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
         # Take the messages singly. A clean stop then returns nothing, so it neither reorders nor counts.
         max_held = 1
     return History(crashes, attempts, returns, is_suspect, is_near_deletion, max_held, reason)
+
+
+def count_max_returns(policy: RetryPolicy) -> int:
+    """Return the number of returns at which a message is dead-lettered, before a quorum queue deletes it."""
+    return max(MAX_RETURNS, policy.max_deliveries - 1)
 
 
 def count_spare_returns(failures: int, returns: int, policy: RetryPolicy) -> int:

@@ -25,7 +25,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 
-from jmsish.app.history import History, count_returns_together, count_spare_returns
+from jmsish.app.history import History, count_max_returns, count_returns_together, count_spare_returns
 from jmsish.app.routing import Dispatcher
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.held import read_group
@@ -35,7 +35,7 @@ from jmsish.client.vendors.rabbitmq.returns import count_clean_returns, counted_
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage, delivery_count_of
 from jmsish.codec.message.sections import bare_offset
-from jmsish.codec.states import RELEASED, Modified
+from jmsish.codec.states import Modified
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.types import Int, Symbol
@@ -84,6 +84,7 @@ class ReturnedMessages:
         self._treats_all_as_group = dispatcher.flow.list_size is not None
         self._policies = [listener.policy for listener in dispatcher.listeners.values()]
         self._returns_together = min(map(count_returns_together, self._policies))
+        self._max_returns = min(map(count_max_returns, self._policies))
         self._has_looked = False
         """Whether ``fetch`` has run for this consumer."""
         self._had_unread = False
@@ -105,8 +106,14 @@ class ReturnedMessages:
         return is_grouped(self._consumer, suspect) or self._holds_group()
 
     def must_finish(self, delivery: Delivery) -> bool:
-        """Return whether a message must be handled even at a stop, because a return would reorder its group."""
-        return self.applies and count_returns(delivery)[1] >= self._returns_together and self._keeps_order_of(delivery)
+        """Return whether a message must be finished even at a stop.
+
+        That is so if a return would reorder its group, or if the queue would soon delete the message.
+        """
+        if not self.applies:
+            return False
+        _, returns = count_returns(delivery)
+        return returns >= self._max_returns or (returns >= self._returns_together and self._keeps_order_of(delivery))
 
     def receive_last(self) -> Procedure[Delivery | None]:
         """Wait for what the closing consumer has asked for. Return the next message if ``must_finish`` holds for it."""
@@ -138,7 +145,9 @@ class ReturnedMessages:
         consumer = self._consumer
         self._has_looked = True
         if self._treats_all_as_group and not self.has_timed_out and any(map(self._needs_fetch, consumer.buffer)):
-            address, returns = consumer.queue_address or consumer.address, self._returns_together + 1
+            address = consumer.queue_address or consumer.address
+            # After the returns together, a message may go back alone, and then be caught by a later fetch.
+            returns = self._returns_together + 2
             self._treats_all_as_group = not (yield from removes_after(self._connection, address, returns))
         needs_fetch = any(map(self._needs_fetch, consumer.buffer))
         if needs_fetch and not any(map(self._is_near_limit, consumer.buffer)):
@@ -220,12 +229,8 @@ class ReturnedMessages:
             yield from consumer.drain_once(deadline)
             latest = [each for each in consumer.buffer if each not in earlier]
             room -= sum(len(each.payload) for each in latest)
-            if endangered := list(filter(self._is_near_limit, latest)):
-                # Release these messages at once, at the cost of their order. If they were held, each further return
-                # would bring them nearer to deletion without a call of the handler.
-                for each in endangered:
-                    consumer.buffer.remove(each)
-                    consumer.session.deliveries.send_outcome(each, RELEASED)
+            # Keep such a message for its handler: a release would be one more return, at which the queue may delete it.
+            if any(map(self._is_near_limit, latest)):
                 return
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -32,6 +34,18 @@ class FileWriter:
     def __init__(self, path: str) -> None:
         self.path = Path(path)
         self.written = 0
+
+    def check(self) -> None:
+        """Raise `OSError` if the first file cannot be created."""
+        if os.path.lexists(self.path):
+            code = errno.EEXIST
+        elif not self.path.parent.is_dir():
+            code = errno.ENOENT
+        elif not os.access(self.path.parent, os.W_OK):
+            code = errno.EACCES
+        else:
+            return
+        raise OSError(code, os.strerror(code), str(self.path))
 
     def __call__(self, message: jmsish.Message) -> None:
         self.written += 1

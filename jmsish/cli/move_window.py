@@ -18,6 +18,7 @@ from jmsish.engine.delivery import Delivery
 
 _LONG_MOVE_SECONDS = 5.0
 _MIN_MESSAGES_FOR_HINT = 100
+_MAX_WINDOW_BYTES = 16 << 20
 
 
 class _Send(NamedTuple):
@@ -30,7 +31,8 @@ class SendWindow:
     """Keeps a number of sends unconfirmed. The end of its block waits for them, even after an error.
 
     Args:
-        size: The value of ``--window``. Without one, no message can overtake a refused one.
+        size: The value of ``--window``, to which the window grows by one for each confirmed send. Without a value, no
+            message can overtake a refused one.
         timeout: The seconds to wait for the next confirmation.
         acknowledge: Removes messages from the source.
         moved: Gets the number of confirmed copies for each target.
@@ -54,6 +56,7 @@ class SendWindow:
         self._acknowledge = acknowledge
         self._moved = moved
         self._unsent: list[tuple[jmsish.MessageProducer, jmsish.Message, Delivery]] = []
+        self._unsent_bytes = 0
         self._sends: deque[_Send] = deque()
         self._hint_at = monotonic() + _LONG_MOVE_SECONDS if size is None else float("inf")
 
@@ -75,11 +78,15 @@ class SendWindow:
     def add(self, producer: jmsish.MessageProducer, copy: jmsish.Message, original: Delivery) -> None:
         """Have a copy sent, and wait until there is room for another. Raise `CommandError` if a send fails."""
         self._unsent.append((producer, copy, original))
+        self._unsent_bytes += len(original.payload)
         self.count += 1
+        # Start small, because each original that a refusing target leaves behind comes nearer to its delivery limit.
+        size = min(self._size, 1 + self._moved.total())
         # Half a window goes out together, which saves writes here and in the broker. The other half stays in flight.
-        if 2 * len(self._unsent) >= self._size:
+        half = len(self._unsent)
+        if 2 * half >= size or 2 * self._unsent_bytes >= _MAX_WINDOW_BYTES:
             self._send()
-            self._settle(keep=self._size // 2)
+            self._settle(keep=min(half, size // 2))
         if self.count >= _MIN_MESSAGES_FOR_HINT and monotonic() >= self._hint_at:
             self._hint_at = float("inf")
             print_error("this move waits for each message; --window 100 is faster, and --help says what it risks")
@@ -94,6 +101,7 @@ class SendWindow:
     def _send(self) -> None:
         """Send the waiting copies. After a failure, the rest are dropped, and their originals stay on the source."""
         unsent, self._unsent = self._unsent, []
+        self._unsent_bytes = 0
         for producer, copy, original in unsent:
             target = str(producer.destination)
             try:

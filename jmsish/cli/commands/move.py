@@ -45,8 +45,13 @@ but may leave the most recent ones on both brokers. The same applies within a br
 such as RabbitMQ. The source's credentials and options are never used for --to-url.
 
 Such a move waits for each message. --window N is much faster, because up to N sends are unconfirmed at a time.
-It loses nothing either, but a kill, a timeout or a lost connection can leave about N messages in both queues, and the
-next move repeats them. If a send is refused or fails, up to N - 1 later messages can overtake it, even in its group.
+The window starts at one, grows with each confirmed send, and holds about 16 MiB at most. A kill, a timeout or a lost
+connection can leave about N messages in both queues, and the next move repeats them. If a send is refused or fails,
+up to N - 1 later messages can overtake it, even in its group.
+
+Do not repeat a failing move in a loop. Each run returns what it has fetched but not moved: one message if the first
+is refused or malformed, and any that have expired. A quorum queue of RabbitMQ counts that toward its delivery limit,
+and by default deletes a message at its 21st return. Queues from declare=True or `jmsish create` have no limit.
 
 A subscription's dead letter returns to that subscription alone: on the bundled broker and Artemis if you may use their
 management address, and on RabbitMQ if declare=True made it. Otherwise the command stops and names a queue for TO.

@@ -7,8 +7,11 @@ import argparse
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
-from jmsish.cli.message_output import MessageWriter, message_writer
+from jmsish.cli.message_output import FileWriter, MessageWriter, message_writer
 from jmsish.cli.parsing import OneLineParser, non_negative_int, parse_destination, positive_int, seconds
+from jmsish.client.vendors.rabbitmq.provisioner import queues_of
+from jmsish.client.vendors.rabbitmq.queues import queue_name
+from jmsish.destination import wire_name
 
 EPILOG = """\
 examples:
@@ -60,6 +63,8 @@ def run(arguments: argparse.Namespace) -> int:
     source = parse_destination(arguments.destination)._as_existing()
     write = message_writer(as_json=arguments.json, file=arguments.file)
     with connect(arguments) as connection:
+        if isinstance(write, FileWriter):
+            check_file(write, connection, source)
         session = open_session(connection, arguments)
         consumer = session.create_consumer(source, arguments.selector, prefetch=choose_prefetch(arguments))
         consumer.include_unreadable = arguments.include_unreadable
@@ -73,6 +78,27 @@ def run(arguments: argparse.Namespace) -> int:
             f"received {received} of {arguments.count} messages: timed out after {arguments.timeout:g} s"
         )
     return 0
+
+
+def check_file(writer: FileWriter, connection: jmsish.Connection, source: jmsish.Destination) -> None:
+    """Fail before fetching a message that could only go back, because RabbitMQ counts that toward a delivery limit."""
+    try:
+        writer.check()
+    except OSError:
+        # Without a message, the command needs no file.
+        if has_rabbitmq_backlog(connection, source):
+            raise
+
+
+def has_rabbitmq_backlog(connection: jmsish.Connection, source: jmsish.Destination) -> bool:
+    queues = queues_of(connection._core)
+    if queues is None or (name := queue_name(wire_name(source, connection._core.prefixes))) is None:
+        return False
+    try:
+        queue = connection._driver.run(queues.describe(name, waits=False))
+    except jmsish.JMSError:
+        return False
+    return queue is not None and queue.type == "quorum" and queue.messages > 0
 
 
 def open_session(connection: jmsish.Connection, arguments: argparse.Namespace) -> jmsish.Session:

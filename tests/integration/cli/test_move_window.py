@@ -27,30 +27,48 @@ class TestWindow(WindowScenarios):
 
 
 def test_copies_that_overtake_a_refused_one_are_not_repeated(route, monkeypatch, capsys):
-    start_send, refusal = move_window.start_send, Future()
+    start_send = move_window.start_send
+    refusal = Future()
+    refusal.set_result(jmsish.SendRejectedError("the queue is full"))
 
-    def refuse_late(producer, copy, **options):
-        if copy.body == BODIES[WINDOW - 1]:
-            refusal.set_result(jmsish.SendRejectedError("the queue is full"))
-        return refusal if copy.body == BODIES[3] else start_send(producer, copy, **options)
+    def refuse_one(producer, copy, **options):
+        return refusal if copy.body == BODIES[50] else start_send(producer, copy, **options)
 
-    monkeypatch.setattr(move_window, "start_send", refuse_late)
+    monkeypatch.setattr(move_window, "start_send", refuse_one)
     route.fill()
     assert main(route.command) == 1
     moved, left = route.take_all()
-    assert moved == BODIES[:3] + BODIES[4:WINDOW]
+    assert 50 < len(moved) < 50 + WINDOW
+    assert moved == BODIES[:50] + BODIES[51 : len(moved) + 1]
     assert sorted(moved + left) == BODIES
     assert capsys.readouterr().out == f"{len(moved)} to queue://orders\n"
 
 
-def test_silent_target_gets_one_window_and_nothing_is_acknowledged(route, monkeypatch, capsys):
+def test_silent_target_gets_one_message_and_nothing_is_acknowledged(route, monkeypatch, capsys):
     sent = []
     monkeypatch.setattr(move_window, "start_send", lambda _, copy, **options: sent.append(copy.body) or Future())
     route.fill()
     assert main([*route.command, "--timeout", "0.05"]) == 1
     assert "did not confirm" in capsys.readouterr().err
-    assert sent == BODIES[:WINDOW]
+    assert sent == BODIES[:1]
     assert route.take_all() == ([], BODIES)
+
+
+@pytest.mark.parametrize(("padding", "largest"), [(0, WINDOW), (10_000, 4)])
+def test_window_grows_to_its_size_or_its_bytes(route, monkeypatch, padding, largest):
+    settle = move_window.SendWindow._settle
+    sizes = []
+
+    def record_size(window, keep):
+        sizes.append(len(window._sends))
+        settle(window, keep)
+
+    monkeypatch.setattr(move_window.SendWindow, "_settle", record_size)
+    monkeypatch.setattr(move_window, "_MAX_WINDOW_BYTES", 40_000)
+    route.fill([body.ljust(padding) for body in BODIES[:30]])
+    assert main(route.command) == 0
+    assert sizes[0] == 1
+    assert max(sizes) == largest
 
 
 @pytest.mark.parametrize(("overflow", "timeout"), [("reject", "30"), ("block", "1")])
