@@ -137,6 +137,11 @@ class Traversal:
             self._retainers.append((exchange, self._key, hop.sequencer))
         return hop
 
+    @property
+    def queues(self) -> set[Queue]:
+        """The queues that `follow` has reached."""
+        return set(self._queues)
+
     def end(self) -> TargetQueues:
         """Count the message at the exchanges and bindings that it passed, and return its target queues."""
         self._count()

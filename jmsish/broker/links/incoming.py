@@ -28,6 +28,7 @@ from jmsish.broker.links.authorization import may_send
 from jmsish.broker.links.coordinator import SETTLE_SECOND, allows_outcome, allows_rejected
 from jmsish.broker.links.prefixes import read_address
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Sink, Transaction, enqueue, queues_of
+from jmsish.broker.nodes.listener_dead_letters import find_dead_letter_queue
 from jmsish.broker.nodes.registry import Topic
 from jmsish.broker.queues.message_parser import address_of, subject_of
 from jmsish.broker.queues.queue import EMPTY, Arrival, Queue
@@ -332,7 +333,8 @@ class IncomingLink:
         if self.sink is not None:
             return self.sink
         if self.topic is not None:
-            return self._route(self.topic, payload, arrival)
+            queue = find_dead_letter_queue(self._connection.broker.nodes, self.topic, payload, self._connection)
+            return queue or self._route(self.topic, payload, arrival)
         address, kind = address_of(payload)
         if address is None:
             raise Rejection("amqp:precondition-failed", "a message on an anonymous link needs an address in 'to'")

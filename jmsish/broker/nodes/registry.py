@@ -95,6 +95,10 @@ class NodeRegistry:
             if self.config.auto_create:
                 return Topic(self.exchanges.topic, address)
             raise Rejection(NOT_FOUND, f"there is no topic {address!r}: it needs an exchange of that name")
+        return self.auto_create(address, permissions)
+
+    def auto_create(self, address: str, permissions: Permissions) -> Queue:
+        """Create a queue at its first use, or reject that."""
         if not self.config.auto_create:
             raise Rejection(NOT_FOUND, f"there is no queue {address!r}")
         if not permissions.may_create:
