@@ -480,7 +480,10 @@ class ClientConnection:
             return
         if (seconds := seconds_early(message, self.wall_milliseconds())) is not None:
             self._warned_of_early_delivery = True
-            text = "a message on %s arrived %.0f s before its delivery time, unless the clocks differ: %s"
+            text = (
+                "a message on %s arrived %.0f s before its delivery time, unless the clocks differ: %s. If this "
+                "machine's clock is slow, correct it: a listener with retry='requeue' stalls until each retry is due"
+            )
             _log.warning(text, destination, seconds, remedy)
 
     @property

@@ -41,6 +41,7 @@ def test_an_ignored_delay_is_logged_once(caplog, sent, due, warnings):
     peer.messages = [delayed(sent, due)] * 3
     peer.receive(consumer, 3)
     assert ["schedulerSupport" in text for text in caplog.messages] == [True] * warnings
+    assert caplog.text.count("clock is slow, correct it: a listener with retry='requeue' stalls") == warnings
 
 
 def test_a_malformed_header_does_not_end_a_connection_with_local_priority():
