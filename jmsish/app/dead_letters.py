@@ -70,6 +70,13 @@ def name_dead_letter_queue(listener: Listener, vendor: Vendor) -> None:
         listener.settings = replace(settings, dead_letter=queue)
 
 
+def is_named_after_exchange(listener: Listener, vendor: Vendor) -> bool:
+    """Return whether a listener's dead-letter queue is the default ``EXCHANGE.KEY.dead``."""
+    source = listener.settings.source
+    reads_exchange = source.destination.name.startswith(vendor.exchange_prefixes)
+    return listener.settings.has_default_dead_letter and reads_exchange and not source.subscription
+
+
 def create_dead_letter(message: Message, listener: Listener, decision: Decision, attempts: int) -> OutgoingMessage:
     """Return a persistent copy of the message that never expires, with properties that describe the failure."""
     letter = _copy_data(message)

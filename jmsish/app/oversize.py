@@ -13,6 +13,9 @@ import threading
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.errors import SendRejectedError
 
+MAX_QUICK_RETURNS = 100
+"""The highest delivery limit that a listener uses up without those waits, so that RabbitMQ dead-letters the message."""
+
 _FIRST_WAIT_SECONDS = 5.0
 _GROWTH = 5
 _MAX_WAIT_SECONDS = 1800.0

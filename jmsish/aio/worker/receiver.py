@@ -17,6 +17,7 @@ from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.session import Session
 from jmsish.aio.worker.client import close_session
 from jmsish.app.job import Job
+from jmsish.app.oversize import MAX_QUICK_RETURNS
 from jmsish.app.read_ahead import GroupReadAhead
 from jmsish.app.returns import ReturnedMessages
 from jmsish.app.routing import Dispatcher
@@ -24,7 +25,7 @@ from jmsish.client.errors import error_for_outcome
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.shared_consumer import Distributor, Redelivery
-from jmsish.client.vendors.rabbitmq.dead_letters import dead_letters_returns
+from jmsish.client.vendors.rabbitmq.dead_letters import dead_letters_within
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError, TransactionRolledBackError
@@ -244,9 +245,10 @@ class Receiver:
         has_limit = self._core.session.connection.options.max_message_size is not None
         return has_limit and failure is not None and failure.condition == MESSAGE_SIZE_EXCEEDED
 
-    async def has_dead_letter_exchange(self) -> bool:
-        """Return whether RabbitMQ will dead-letter a message that keeps coming back. This works after a close."""
-        return await self._driver.run(dead_letters_returns(self._core.session.connection, self._address))
+    async def dead_letters_soon(self) -> bool:
+        """Return whether RabbitMQ will soon dead-letter a message that keeps coming back. This works after a close."""
+        connection = self._core.session.connection
+        return await self._driver.run(dead_letters_within(connection, self._address, MAX_QUICK_RETURNS))
 
     @property
     def largest_send(self) -> int:

@@ -41,7 +41,7 @@ from jmsish.aio.worker.subscription import BacklogAtRisk
 from jmsish.app.batching import BatchSizer
 from jmsish.app.clock import Clock, Idle
 from jmsish.app.context import ListenerContext
-from jmsish.app.dead_letters import name_dead_letter_queue
+from jmsish.app.dead_letters import is_named_after_exchange, name_dead_letter_queue
 from jmsish.app.health import UnitState
 from jmsish.app.history import FIRST_DELIVERY
 from jmsish.app.isolation import Isolation
@@ -50,6 +50,7 @@ from jmsish.app.permits import Outage
 from jmsish.app.policy import Action, Cause, summarize_error
 from jmsish.app.read_ahead import GroupReadAhead
 from jmsish.app.reporting import Call, Reporter, Troubles
+from jmsish.app.routing import Listener
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import (
     InvalidSelectorError,
@@ -201,7 +202,7 @@ class Unit:
             await self._isolate(job)
 
     async def _process_last(self) -> None:
-        """At a stop, finish a message that was already asked for, if a return would reorder its group."""
+        """At a stop, finish a message that was already asked for, if a return would reorder or delete it."""
         receiver = self._receiver
         if receiver.returned.applies and not self._jobs and (last := await receiver.receive_last()):
             self._take(*last)
@@ -659,7 +660,7 @@ class Unit:
     async def _on_oversized_message(self, client: Client, subscribed_at: float) -> None:
         """Delay the next subscription, if it would only bring a message that cannot be read nearer to its deletion."""
         # Any other subscription has ended together with the message, and would miss what is published during a wait.
-        if not self.subscriber.source.outlasts_consumer or await self._receiver.has_dead_letter_exchange():
+        if not self.subscriber.source.outlasts_consumer or await self._receiver.dead_letters_soon():
             return
         if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, self._now())) is not None:
             self.reporter.on_oversized_message(client.options.max_message_size, seconds)
@@ -709,8 +710,7 @@ class Unit:
                     await self._committer.check_requeue(queue, delays)
                 # Declare the dead-letter queues in advance, because RabbitMQ can lose a queue in its first second.
                 for listener in listeners:
-                    name_dead_letter_queue(listener, client.vendor)
-                    await client.declare(methodcaller("prepare_target", listener.settings.dead_letter))
+                    await self._declare_dead_letter_queue(listener, client)
                 # Users of Service Bus may expect its built-in dead-letter queue to be used, so warn if ours is missing.
                 if self._receiver.held.has_locks:
                     for target in dict.fromkeys(listener.settings.dead_letter for listener in listeners):
@@ -719,6 +719,17 @@ class Unit:
                 self._state.has_targets = True
         finally:
             self._services.preparation_lock.release()
+
+    async def _declare_dead_letter_queue(self, listener: Listener, client: Client) -> None:
+        name_dead_letter_queue(listener, client.vendor)
+        queue = listener.settings.dead_letter
+        try:
+            await client.declare(methodcaller("prepare_target", queue))
+        except JMSSecurityError as refusal:
+            # A user who only reads from an exchange may have no permission for any queue but the listener's own.
+            if not is_named_after_exchange(listener, client.vendor):
+                raise
+            self.reporter.warn_of_dead_letter_queue(queue, refusal)
 
     # For the worker's other threads and tasks
 

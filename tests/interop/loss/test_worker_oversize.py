@@ -145,8 +145,9 @@ def test_listener_does_not_wait_if_rabbitmq_will_dead_letter_the_oversized_messa
 
 
 @on_brokers("rabbitmq:quorum")
-def test_listener_waits_if_no_delivery_limit_leads_to_the_dead_letter_exchange(server, app, caplog):
-    source, _ = declare_with_dead_letter_exchange(server, -1)
+@pytest.mark.parametrize("limit", [-1, 101, 1_000_000])
+def test_listener_waits_if_the_dead_letter_exchange_is_out_of_reach(server, app, limit, caplog):
+    source, _ = declare_with_dead_letter_exchange(server, limit)
     worker = app.Worker(server.url, max_message_size=20_000)
     worker.listener(source)(lambda message: None)
     fill(server.url, source, [bytes(60_000)])

@@ -11,12 +11,15 @@ from jmsish.client.vendors.rabbitmq.provisioner import queues_of
 from jmsish.client.vendors.rabbitmq.queues import queue_name
 from jmsish.errors import JMSError
 
+_DEFAULT_DELIVERY_LIMIT = 20
 
-def dead_letters_returns(connection: ClientConnection, address: str | None) -> Procedure[bool]:
-    """Return whether a queue's arguments show that such a message will go to a dead-letter exchange."""
+
+def dead_letters_within(connection: ClientConnection, address: str | None, returns: int) -> Procedure[bool]:
+    """Return whether a queue's arguments show a dead-letter exchange, and a delivery limit of at most ``returns``."""
     arguments = yield from _read_quorum_arguments(connection, address)
-    # Without a delivery limit, the message would come back for ever, and never reach the exchange.
-    return "x-dead-letter-exchange" in arguments and arguments.get("x-delivery-limit") != -1
+    limit = arguments.get("x-delivery-limit", _DEFAULT_DELIVERY_LIMIT)
+    # A negative value turns the limit off.
+    return "x-dead-letter-exchange" in arguments and isinstance(limit, int) and 0 <= limit <= returns
 
 
 def removes_after(connection: ClientConnection, address: str | None, returns: int) -> Procedure[bool]:
