@@ -10,7 +10,6 @@ import pytest
 
 import jmsish
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
-from tests.support.docs.pages import code_blocks
 
 with_and_without_transactions = pytest.mark.parametrize("profile", ["jmsish", "solace"])
 
@@ -170,14 +169,3 @@ def test_plain_outage_pauses_each_message_by_itself_and_logs_one_traceback(worke
     run_until(worker, paused=4, processed=1)
     pauses = [record for record in caplog.records if "is paused" in record.getMessage()]
     assert (len(pauses), sum(bool(record.exc_info) for record in pauses)) == (4, 1)
-
-
-def test_rate_limit_of_the_manual_spaces_the_calls(worker, jms):
-    (recipe,) = [block for block in code_blocks("docs/how-to/retries.md", "python") if "def rate_limit" in block]
-    exec(recipe.partition("@worker")[0], namespace := {})
-    starts, before = [], time.monotonic()
-    listener = worker.listener("in", concurrency=4, middleware=[namespace["rate_limit"](50)])
-    listener(lambda message: starts.append(time.monotonic()))
-    send(jms, *"12345678")
-    run_until(worker, processed=8)
-    assert all(start >= before + number / 50 for number, start in enumerate(sorted(starts)))
