@@ -188,7 +188,7 @@ class HandlerSession:
             attempt.end_handler()
             attempt.access.confirm()
             own_map = {_SCHEMA_MAP: connection.engine.get_execution_options().get(_SCHEMA_MAP)}
-            for statement, values in INSERTS.plan(rows, connection.dialect.name):
+            for statement, values in INSERTS.plan(rows, connection.dialect):
                 connection.execute(statement, values, execution_options=own_map)
                 wake_on_commit(connection, outbox_name(connection.engine))
             assert self._transaction is not None

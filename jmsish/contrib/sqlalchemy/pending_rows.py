@@ -48,7 +48,7 @@ class PendingRow:
 
     def insert(self, connection: Connection, start: int = 0) -> None:
         """Insert the rows from index ``start`` on, without the ORM."""
-        for statement, values in self.inserts.plan(self.values[start:], connection.dialect.name):
+        for statement, values in self.inserts.plan(self.values[start:], connection.dialect):
             connection.execute(statement, values)
 
 

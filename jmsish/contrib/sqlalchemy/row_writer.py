@@ -38,7 +38,7 @@ class RowWriter:
         if len(rows) == 1:
             self._execute(db, INSERTS.plain, rows[0])
             return
-        for statement, values in INSERTS.plan(rows, self._find_bind(db).dialect.name):
+        for statement, values in INSERTS.plan(rows, self._find_bind(db).dialect):
             self._execute(db, statement, values)
 
     def _find_bind(self, db: Session | Connection) -> _Bind:
