@@ -45,6 +45,10 @@ _CONFIRM_ON_POSTGRESQL = (
     f"SELECT {POSTGRESQL_SETTINGS} WHERE txid_current() = :transaction"
 )
 _INSERT_ON_SQLITE = "INSERT INTO {table} ({key}, expires_at) SELECT value, :token FROM json_each(:keys)"
+# With IN, SQLite would scan a table that was small when it was last analysed.
+_READ_ON_SQLITE = (
+    "SELECT value, (SELECT expires_at FROM {table} WHERE {key} = listed.value) FROM json_each(:keys) listed"
+)
 
 
 class ClaimAgain(Exception):
@@ -158,7 +162,9 @@ class ListClaim(Claim):
             self._is_confirmed = bool(rows)
             self.has_seen_other_settings = any(parse_postgresql_settings(row) != self.settings for row in rows)
         else:
-            statement = "UPDATE {table}{hint} SET expires_at = :expires_at WHERE {is_listed} AND expires_at = :token"
+            # Told that few rows match, SQLite uses an index whatever its statistics say.
+            has_token = "likelihood(expires_at = :token, 0.000001)" if sql.vendor == "sqlite" else "expires_at = :token"
+            statement = "UPDATE {table}{hint} SET expires_at = :expires_at WHERE {is_listed} AND " + has_token
             statement, values = _match_keys(sql, statement, self.keys, self.settings)
             count = sql.execute(statement, **values, expires_at=self._expires_at, token=self._token)
             self._is_confirmed = count == len(self.keys)
@@ -179,6 +185,9 @@ class ListClaim(Claim):
 
 
 def _read_expiries(sql: SQL, keys: Iterable[str], suffix: str = "") -> dict[str, int]:
+    if sql.vendor == "sqlite":
+        rows = sql.query(format_statement(sql, _READ_ON_SQLITE), keys=json.dumps(list(keys)))
+        return {key: int(expires_at) for key, expires_at in rows if expires_at is not None}
     statement, values = _match_keys(sql, "SELECT {key}, expires_at FROM {table}{hint} WHERE {is_listed}" + suffix, keys)
     return {key: int(expires_at) for key, expires_at in sql.query(statement, **values)}
 

@@ -12,7 +12,10 @@ _FIND_ENGINE_WITHOUT_TRANSACTIONS = (
 
 
 class SQL(Protocol):
-    """Runs statements whose parameters are written as ``:name``. Other colons need ``escape_colons``."""
+    """Runs statements whose parameters are written as ``:name``. Other colons need ``escape_colons``.
+
+    A tuple becomes a list in parentheses, as in ``id IN :ids``. It must not be empty.
+    """
 
     vendor: str
     """``"postgresql"``, ``"sqlite"``, ``"mysql"`` (also for MariaDB), or the library's name for another database."""

@@ -32,7 +32,17 @@ class ConnectionSQL:
 
 
 def _to_positional(statement: str, values: Mapping[str, object]) -> tuple[str, list[object] | None]:
-    parameters = [values[name] for name in _PARAMETER.findall(statement)]
-    if parameters:  # otherwise the driver leaves percent signs alone
-        statement = _PARAMETER.sub("%s", statement.replace("%", "%%"))
+    parameters: list[object] = []
+
+    def add_parameter(match: re.Match[str]) -> str:
+        value = values[match[1]]
+        if isinstance(value, tuple):
+            parameters.extend(value)
+            return f"({', '.join(['%s'] * len(value))})"
+        parameters.append(value)
+        return "%s"
+
+    # Without parameters, the driver leaves percent signs alone.
+    if _PARAMETER.search(statement):
+        statement = _PARAMETER.sub(add_parameter, statement.replace("%", "%%"))
     return statement.replace("\\:", ":"), parameters or None

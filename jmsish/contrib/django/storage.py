@@ -16,6 +16,7 @@ from jmsish.contrib.django.models import InboxRecord, OutboxMessage, OutboxState
 from jmsish.contrib.django.sql import ConnectionSQL
 from jmsish.contrib.relay.expiry import ExpiryByPosition
 from jmsish.contrib.relay.server_settings import create_server_settings
+from jmsish.contrib.relay.sqlite_queries import SQLiteQueries
 from jmsish.contrib.sql import find_table_without_transactions
 from jmsish.contrib.storage import (
     FORMAT,
@@ -73,6 +74,7 @@ class ModelStorage:
         connection.settings_dict = {**connection.settings_dict, "OPTIONS": options}
         self._cleanup.callback(connection.close)
         connection.ensure_connection()
+        self._sqlite = SQLiteQueries(ConnectionSQL(connection)) if connection.vendor == "sqlite" else None
         self._expiry = ExpiryByPosition(ConnectionSQL(connection))
         self._settings = create_server_settings(ConnectionSQL(connection), deadlines)
         self._cleanup.callback(self._settings.restore)
@@ -118,6 +120,8 @@ class ModelStorage:
         return rows
 
     def read_size(self, limit: int, selection: Selection) -> int | None:
+        if self._sqlite is not None:
+            return self._sqlite.read_size(limit, selection)
         rows = self._select(selection)
         if self._connection.vendor == "mysql":
             sizes = self._read_by_id("length(message)", rows, limit)
@@ -126,6 +130,8 @@ class ModelStorage:
         return None if size is None else int(size)
 
     def read_rows(self, limit: int, selection: Selection) -> Sequence[Row]:
+        if self._sqlite is not None:
+            return self._sqlite.read_rows(limit, selection)
         rows = self._select(selection)
         if self._connection.vendor == "mysql":
             return list(map(Row._make, self._read_by_id(", ".join(Row._fields), rows, limit)))
@@ -138,14 +144,21 @@ class ModelStorage:
         return ConnectionSQL(self._connection).query(statement) if ids else ()
 
     def delete_rows(self, rows: Sequence[Row]) -> int:
+        if self._sqlite is not None:
+            return self._sqlite.delete_rows(rows)
         return sum(self._delete(self._find(part)) for part in split_identities(rows, self._connection.vendor))
 
     def delay_rows(self, rows: Sequence[Row], new_ids: Mapping[int, int]) -> None:
+        if self._sqlite is not None:
+            self._sqlite.delay_rows(rows, new_ids)
+            return
         for part in split_identities(rows, self._connection.vendor):
             assignments = create_assignments((old, new_ids[old]) for old in part.ids)
             self._find(part).update(**{name: RawSQL(sql, ()) for name, sql in assignments.items()})
 
     def find_first_delayed(self) -> int | None:
+        if self._sqlite is not None:
+            return self._sqlite.find_first_delayed()
         first: int | None = self._outbox.filter(_IS_DELAYED, _IS_NOT_SET_ASIDE).values_list("id", flat=True).first()
         return first
 
@@ -191,6 +204,8 @@ class ModelStorage:
         return counts["rows"], counts["rows"] - counts["waiting"], counts["lowest"]
 
     def expire_inbox(self, since: int, now: int, limit: int) -> Expired:
+        if self._sqlite is not None:
+            return self._sqlite.expire_inbox(since, now, limit)
         if self._expiry.is_supported:
             return self._expiry.delete(since, now, limit)
         expired = InboxRecord.objects.using(self.name).filter(expires_at__lt=now)

@@ -5,7 +5,7 @@ shares. Without a deadline on the server, a call that the relay has abandoned wo
 every retry would occupy one more connection.
 
 An outbox is nearly empty most of the time, so that is what its statistics say. During a burst, a planner that trusted
-them would scan the whole backlog for each batch. MySQL needs no setting for this, because its queries have index hints.
+them would scan the whole backlog for each batch. MySQL and SQLite need no setting, because their queries have hints.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TypeVar
 
-from jmsish.contrib.sql import SQL, quote_table
+from jmsish.contrib.sql import SQL
 from jmsish.contrib.storage import Deadlines
 
 _T = TypeVar("_T")
@@ -111,43 +111,10 @@ class _MySQL(ServerSettings):
 
 
 class _SQLite(ServerSettings):
-    _total_changes = 0
-    _schema_version: int | None = None
-
     def apply(self) -> None:
         for name, value in (("read_uncommitted", 0), ("busy_timeout", _to_milliseconds(self._deadlines.statement))):
             ((self._found[name],),) = self._sql.query(f"PRAGMA {name}")
             self._sql.execute(f"PRAGMA {name} = {value}")
-
-    def run(self, queries: Callable[[], _T]) -> _T:
-        result = queries()
-        ((total_changes,),) = self._sql.query("SELECT total_changes()")
-        # A transaction that has only read cannot wait for the write lock.
-        if total_changes != self._total_changes:
-            self._total_changes = total_changes
-            ((version,),) = self._sql.query(f"PRAGMA {quote_table(self._sql, 'schema_version')}")
-            # A connection loads the statistics only together with the schema.
-            if version != self._schema_version:
-                self._schema_version = version
-                self._correct_statistics()
-        return result
-
-    def _correct_statistics(self) -> None:
-        """Have the planner assume large tables, as it does until someone runs ANALYZE.
-
-        No hint can demand a search by row ID. SQLite's documentation of ANALYZE allows edits of its results instead.
-        """
-        sql = self._sql
-        catalogue = quote_table(sql, "sqlite_master")
-        tables = {name for (name,) in sql.query(f"SELECT name FROM {catalogue} WHERE type = 'table'")}
-        if "sqlite_stat1" not in tables:
-            return
-        is_ours = "tbl IN ('jmsish_outbox', 'jmsish_inbox')"
-        sql.execute(f"UPDATE {quote_table(sql, 'sqlite_stat1')} SET stat = '1000000 1' WHERE {is_ours}")
-        if "sqlite_stat4" in tables:
-            sql.execute(f"DELETE FROM {quote_table(sql, 'sqlite_stat4')} WHERE {is_ours}")
-        # This form only loads the statistics again.
-        sql.execute(f"ANALYZE {catalogue}")
 
     def restore(self) -> None:
         for name, value in self._found.items():

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, CursorResult, text
+from sqlalchemy import Connection, CursorResult, TextClause, bindparam, text
 
 from jmsish.contrib.sql import OneOff
 from jmsish.contrib.sqlalchemy.tables import MYSQL, outbox
@@ -14,7 +14,12 @@ from jmsish.contrib.sqlalchemy.tables import MYSQL, outbox
 NO_STREAMING: dict[str, Any] = {"stream_results": False, "yield_per": None}
 """Execution options that rule out a cursor on the server, which PostgreSQL allows only for a ``SELECT``."""
 
-_parse = lru_cache(maxsize=64)(text)
+
+def _parse(statement: str, lists: tuple[str, ...]) -> TextClause:
+    return text(statement).bindparams(*(bindparam(name, expanding=True) for name in lists))
+
+
+_parse_with_cache = lru_cache(maxsize=64)(_parse)
 
 
 class ConnectionSQL:
@@ -36,7 +41,8 @@ class ConnectionSQL:
         return self._run(statement, values).all()
 
     def _run(self, statement: str, values: dict[str, object]) -> CursorResult[Any]:
+        lists = tuple(name for name, value in values.items() if isinstance(value, tuple))
         if isinstance(statement, OneOff):
             options = {**NO_STREAMING, "compiled_cache": None}
-            return self._connection.execute(text(statement), values, execution_options=options)
-        return self._connection.execute(_parse(statement), values, execution_options=NO_STREAMING)
+            return self._connection.execute(_parse(statement, lists), values, execution_options=options)
+        return self._connection.execute(_parse_with_cache(statement, lists), values, execution_options=NO_STREAMING)

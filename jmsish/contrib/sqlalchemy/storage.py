@@ -35,6 +35,7 @@ from sqlalchemy.util import greenlet_spawn
 from jmsish.contrib.delayed_rows import FIRST_ORDINARY_ID, MARK, OLD_REFUSAL, create_assignments, last_due_id
 from jmsish.contrib.relay.expiry import ExpiryByPosition
 from jmsish.contrib.relay.server_settings import ServerSettings, create_server_settings
+from jmsish.contrib.relay.sqlite_queries import SQLiteQueries
 from jmsish.contrib.sql import find_table_without_transactions
 from jmsish.contrib.sqlalchemy.sql import ConnectionSQL
 from jmsish.contrib.sqlalchemy.tables import MYSQL, inbox, metadata, outbox, state
@@ -112,6 +113,7 @@ class EngineStorage:
         connection = self._connection = self._cleanup.enter_context(Connection(self._engine, pool.connect()))
         self._cleanup.push(lambda error_class, *_: connection.invalidate() if error_class else None)
         self._sql = ConnectionSQL(connection)
+        self._sqlite = SQLiteQueries(self._sql) if self._vendor == "sqlite" else None
         self._expiry = ExpiryByPosition(self._sql)
         if self._sql.vendor in ("postgresql", "mysql"):
             # To SQLAlchemy, all calls are one transaction, so that the application's events cannot begin another.
@@ -184,20 +186,29 @@ class EngineStorage:
         return outbox.c.destination
 
     def read_size(self, limit: int, selection: Selection) -> int | None:
+        if self._sqlite is not None:
+            return self._sqlite.read_size(limit, selection)
         rows = self._select_rows(limit, selection)
         size = self._connection.scalar(_TOTAL_SIZE if rows is _ROWS else _select_total_size(rows), {"limit": limit})
         return None if size is None else int(size)
 
     def read_rows(self, limit: int, selection: Selection) -> Sequence[Row]:
+        if self._sqlite is not None:
+            return self._sqlite.read_rows(limit, selection)
         rows = self._connection.execute(self._select_rows(limit, selection), {"limit": limit})
         return list(map(Row._make, rows.all()))
 
     def delete_rows(self, rows: Sequence[Row]) -> int:
+        if self._sqlite is not None:
+            return self._sqlite.delete_rows(rows)
         delete = self._delete_by_primary_key(outbox)
         parts = split_identities(rows, self._vendor)
         return sum(self._connection.execute(delete.where(self._is_among(part))).rowcount for part in parts)
 
     def delay_rows(self, rows: Sequence[Row], new_ids: Mapping[int, int]) -> None:
+        if self._sqlite is not None:
+            self._sqlite.delay_rows(rows, new_ids)
+            return
         for part in split_identities(rows, self._vendor):
             assignments = create_assignments((old, new_ids[old]) for old in part.ids).items()
             update = outbox.update().ordered_values(*((name, literal_column(sql)) for name, sql in assignments))
@@ -205,6 +216,8 @@ class EngineStorage:
             self._connection.execute(update.where(self._is_among(part)), execution_options={"compiled_cache": None})
 
     def find_first_delayed(self) -> int | None:
+        if self._sqlite is not None:
+            return self._sqlite.find_first_delayed()
         first: int | None = self._connection.scalar(_FIRST_DELAYED)
         return first
 
@@ -255,6 +268,8 @@ class EngineStorage:
         return self._connection.execute(select(func.count(), func.count() - func.count(value), func.min(value))).one()
 
     def expire_inbox(self, since: int, now: int, limit: int) -> Expired:
+        if self._sqlite is not None:
+            return self._sqlite.expire_inbox(since, now, limit)
         if self._expiry.is_supported:
             return self._expiry.delete(since, now, limit)
         has_expired = inbox.c.expires_at < now

@@ -3,13 +3,15 @@
 from contextlib import closing
 
 import pytest
+from sqlalchemy import event
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from jmsish.contrib.sqlalchemy import Outbox
 from tests.support.app import wait_for
 from tests.support.outbox.projects import AsyncSQLAlchemyProject
 from tests.support.scenarios.outbox.bulk_scenarios import BulkScenarios, read_bodies
-from tests.support.scenarios.outbox.large_table_scenarios import SQLiteLargeTableScenarios
+from tests.support.scenarios.outbox.inbox_list_scenarios import insert_row, key_of, store
+from tests.support.scenarios.outbox.large_table_scenarios import FUTURE, SQLiteLargeTableScenarios, add_records
 
 pytestmark = pytest.mark.slow
 
@@ -40,7 +42,7 @@ def test_empty_iterable_begins_no_transaction(project):
         assert not db.in_transaction()
 
 
-def test_statistics_of_an_attached_database_are_corrected(project, broker, create_schema):
+def test_statistics_of_an_attached_database_are_left_alone(project, broker, create_schema):
     schema = create_schema()
     outbox = Outbox(project.engine.execution_options(schema_translate_map={None: schema}))
     outbox.create_tables()
@@ -50,4 +52,33 @@ def test_statistics_of_an_attached_database_are_corrected(project, broker, creat
     with outbox.relay(broker.url) as relay, project.engine.connect() as connection:
         wait_for(lambda: relay.health.sent == 2)
         statistics = connection.exec_driver_sql(f"SELECT stat FROM {schema}.sqlite_stat1 WHERE tbl = 'jmsish_outbox'")
-        assert set(statistics.scalars()) == {"1000000 1"}
+        assert set(statistics.scalars()) == {"2", "2 1"}
+
+
+def test_relay_works_on_tables_without_the_usual_indexes(project, broker):
+    project.sql("DROP INDEX jmsish_outbox_waiting")
+    project.sql("DROP TABLE jmsish_inbox")
+    project.sql("CREATE TABLE jmsish_inbox AS SELECT 'a' AS key, 1 AS expires_at")
+    project.send("orders", "a", "b")
+    with project.relay(broker.url):
+        wait_for(lambda: not project.waiting)
+        wait_for(lambda: not project.sql("SELECT 1 FROM jmsish_inbox"))
+    assert broker.queue("orders").depth == 2
+
+
+@pytest.mark.parametrize("analysed", [1, 2, 10])
+def test_list_does_not_scan_an_inbox_that_has_outgrown_its_statistics(project, broker, analysed):
+    thousands_of_steps = []
+
+    def count_steps(driver, _record):
+        driver.set_progress_handler(lambda: thousands_of_steps.append(1), 1000)
+
+    for name in "aijklmnopq"[:analysed]:
+        insert_row(project, key_of(name))
+    project.sql("ANALYZE")
+    add_records(project, FUTURE)
+    project.reconnect()
+    event.listen(project.engine, "connect", count_steps)
+    store(project, broker, "abcdefgh")
+    assert project.effects == [*"bcdefgh"]
+    assert len(thousands_of_steps) < 10

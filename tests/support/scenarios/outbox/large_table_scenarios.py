@@ -6,7 +6,10 @@ from itertools import pairwise
 
 import pytest
 
+from jmsish.contrib.delayed_rows import MARK, delayed_id
 from jmsish.contrib.relay import housekeeping, server_settings
+from jmsish.contrib.relay.database import Database
+from jmsish.contrib.storage import Selection
 from tests.support.app import TIMEOUT, wait_for
 from tests.support.scenarios.outbox.relay_scenarios import intercept
 
@@ -126,7 +129,7 @@ class LargeTableScenarios:
         reads = watch_reads(project, relay, "expire_inbox")["expire_inbox"]
         with relay:
             wait_for(lambda: len(reads) >= 12)
-        # On SQLite, the relay corrects the statistics after its first write.
+        # The first call also finds out what the database supports.
         assert max(reads[1:12]) <= MAX_READS
 
     def test_records_that_expire_together_are_deleted_in_one_round(self, project, broker):
@@ -145,18 +148,80 @@ class LargeTableScenarios:
             wait_for(lambda: not project.sql("SELECT 1 FROM jmsish_inbox"))
 
 
+def add_rows(project, count, first_id, error=None):
+    project.sql(
+        "INSERT INTO jmsish_outbox (id, message_id, destination, message, created_at, error) "
+        f"SELECT {first_id} + 2 * n, 'ID:1', :topic, x'00', n, :error FROM {NUMBERS} WHERE n < {count}",
+        topic=TOPIC,
+        error=error,
+    )
+
+
 class SQLiteLargeTableScenarios(LargeTableScenarios):
-    def test_statistics_that_are_taken_while_the_relay_runs_are_corrected(self, project, broker):
-        project.sql("INSERT INTO effects VALUES ('a')")
-        project.sql(f"INSERT INTO jmsish_inbox VALUES ('a', {FUTURE})")
-        with project.relay(broker.url) as relay:
-            project.sql("ANALYZE")
-            # Until the schema changes, other connections keep the statistics that they have.
-            project.sql("CREATE INDEX by_name ON effects (name)")
-            project.send(TOPIC, "a")
-            wait_for(lambda: relay.health.sent)
-        assert project.sql("SELECT DISTINCT stat FROM sqlite_stat1 WHERE tbl = 'jmsish_inbox'") == ["1000000 1"]
-        assert project.sql("SELECT stat FROM sqlite_stat1 WHERE tbl = 'effects'") == ["1"]
+    @pytest.fixture(params=[1, 5, 40, "0.8.0"])
+    def analysed(self, project, request):
+        """Give the outbox the statistics of so many rows, or those that a relay of 0.8.0 wrote."""
+        add_rows(project, 1 if request.param == "0.8.0" else request.param, first_id=1)
+        project.sql("ANALYZE")
+        project.sql("DELETE FROM jmsish_outbox")
+        if request.param == "0.8.0":
+            project.sql("UPDATE sqlite_stat1 SET stat = '1000000 1' WHERE tbl = 'jmsish_outbox'")
+        return request.param
+
+    @pytest.fixture
+    def call(self, project, broker):
+        """Return a function that runs one of the relay's queries, and checks how much that reads."""
+        database = Database(project.relay(broker.url)._open_storage, TIMEOUT)
+
+        def call(name, *arguments):
+            reads = []
+
+            def count(storage):
+                with counting_reads(project, storage, reads):
+                    return getattr(storage, name)(*arguments)
+
+            result = database.call(count)
+            assert reads[0] <= MAX_READS, name
+            return result
+
+        yield call
+        database.disconnect(TIMEOUT)
+
+    def test_batch_reads_neither_the_rows_set_aside_nor_the_backlog(self, project, analysed, call):
+        add_rows(project, 5000, first_id=1, error="too large")
+        add_rows(project, 5000, first_id=20_000)
+        assert call("find_first_delayed") is None
+        assert call("read_size", BATCH, Selection(skipped=["queue://full"])) == BATCH
+        rows = call("read_rows", BATCH, Selection(only=TOPIC))
+        assert call("delete_rows", rows[5:]) == BATCH - 5
+        call("delay_rows", rows[:5], {row.id: delayed_id(row.id, 1) for row in rows})
+        assert call("find_first_delayed") == delayed_id(20_000, 1)
+
+    def test_due_rows_are_found_without_reading_the_later_ones(self, project, analysed, call):
+        add_rows(project, BATCH + 1, delayed_id(0, due=1), error="too large")
+        add_rows(project, 10, delayed_id(0, due=2), MARK)
+        add_rows(project, 5000, delayed_id(0, due=3), MARK)
+        assert call("find_first_delayed") == delayed_id(0, due=2)
+        assert call("read_size", BATCH, Selection(skipped=[TOPIC], due_at=2)) is None
+        assert call("read_size", BATCH, Selection(due_at=2)) == 10
+        rows = call("read_rows", BATCH, Selection(due_at=2))
+        assert call("delete_rows", rows[:1]) == 1
+        # The module sqlite_queries explains this exception.
+        if analysed != 1:
+            assert call("delete_rows", rows) == 9
+
+    def test_sent_row_is_deleted_although_another_relay_has_set_it_aside(self, project, call):
+        add_rows(project, 2, first_id=1)
+        rows = call("read_rows", BATCH, Selection())
+        project.sql("UPDATE jmsish_outbox SET error = 'full' WHERE id = 1")
+        assert call("delete_rows", rows) == 2
+
+    def test_relay_leaves_the_statistics_alone(self, project, broker):
+        project.send(TOPIC, "a", "b")
+        project.sql("ANALYZE")
+        with project.relay(broker.url):
+            wait_for(lambda: not project.waiting)
+        assert project.sql("SELECT stat FROM sqlite_stat1 WHERE idx = 'jmsish_outbox_waiting'") == ["2 1"]
 
 
 class MySQLLargeTableScenarios(LargeTableScenarios):
