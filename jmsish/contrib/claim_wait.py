@@ -35,12 +35,15 @@ _CURES = {
     "postgresql": (
         "If its machine is lost, end its session with pg_terminate_backend(). The server does that by itself with "
         "tcp_keepalives_idle=30, tcp_keepalives_interval=10, tcp_keepalives_count=3 and tcp_user_timeout=60000, and "
-        "PgBouncer with tcp_keepidle=30, tcp_keepintvl=10, tcp_keepcnt=3 and tcp_user_timeout=60000"
+        "PgBouncer with tcp_keepidle=30, tcp_keepintvl=10, tcp_keepcnt=3 and tcp_user_timeout=60000. A suspended "
+        "process still answers keepalives, so also set idle_in_transaction_session_timeout above the time that your "
+        "slowest handler takes"
     ),
     "mysql": (
         "If its machine is lost, end its session with KILL. MariaDB does that by itself with tcp_keepalive_time=30, "
         "tcp_keepalive_interval=10, tcp_keepalive_probes=3 and an idle_transaction_timeout. For MySQL, lower "
-        "net.ipv4.tcp_keepalive_time on its machine"
+        "net.ipv4.tcp_keepalive_time on its machine. A suspended process still answers keepalives, so only MariaDB's "
+        "timeout or MySQL's wait_timeout ends its session"
     ),
     "sqlite": "On SQLite, any writer locks all claims, so keep transactions short, and give each listener a time_limit",
 }
