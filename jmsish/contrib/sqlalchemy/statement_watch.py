@@ -17,7 +17,7 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.engine import ExceptionContext
 
 from jmsish.contrib.claim import transaction_ended
-from jmsish.contrib.database_errors import find_conflict
+from jmsish.contrib.database_errors import find_conflict, find_refusal
 from jmsish.contrib.inbox import Attempt, is_write
 
 _SAVEPOINT_ENDS = ("RELEASE SAVEPOINT", "ROLLBACK TO SAVEPOINT")
@@ -39,6 +39,7 @@ class StatementWatch:
         self._attempt = attempt
         self._on_write = on_write
         self._ended_by: BaseException | None = None
+        self._server_error: BaseException | None = None
         _current.set(self)
 
     def stop(self) -> None:
@@ -70,7 +71,13 @@ class StatementWatch:
         # On PostgreSQL, no error ends the transaction, and a savepoint cannot be released after any of them.
         if context.connection is self._connection and context.dialect.name != "postgresql":
             error = context.original_exception
-            if (context.statement or "").startswith(_SAVEPOINT_ENDS) or find_conflict(error) is error:
+            ends_savepoint = (context.statement or "").startswith(_SAVEPOINT_ENDS)
+            if not ends_savepoint:
+                self._server_error = find_conflict(error) or find_refusal(error)
+            elif self._server_error is not None and error.__cause__ is None:
+                # A full disk or a deadlock has ended the transaction. An asyncio driver's error has no such context.
+                error.__cause__ = self._server_error
+            if ends_savepoint or find_conflict(error) is error:
                 # Only SQLAlchemy's own error says that the connection was lost, which is no fault of the message.
                 if context.is_disconnect and context.sqlalchemy_exception is not None:
                     error = context.sqlalchemy_exception

@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.outbox.projects import AsyncSQLAlchemyProject
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
+from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, run_until
+from tests.support.scenarios.outbox.server_fault_scenarios import ServerFaultScenarios, cause_error
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, SessionScenarios
 from tests.support.scenarios.outbox.transaction_scenarios import SQLiteTransactionScenarios
 
@@ -28,3 +30,22 @@ class TestAsyncio(AsyncSessionScenarios):
     def project(self, tmp_path):
         with closing(AsyncSQLAlchemyProject(f"sqlite:///{tmp_path}/shop.db", "aiosqlite")) as project:
             yield project
+
+    def test_failed_rollback_does_not_hide_a_full_disk(self, project, broker):
+        """SQLite has rolled the whole transaction back, so the session's savepoint is gone."""
+        errors = [("full", "")]
+
+        def fail_once(context):
+            if errors:
+                try:
+                    cause_error(project, context, *errors.pop())
+                finally:
+                    context.state["db"].rollback()
+
+        publish(broker, "orders", "a")
+        run_until(create_billing(project, broker, before=fail_once, max_attempts=1), 1)
+        assert project.effects == ["a"]
+
+
+class TestServerFaults(ServerFaultScenarios):
+    pass

@@ -21,6 +21,7 @@ from tests.support.scenarios.outbox.held_claim_scenarios import (
 )
 from tests.support.scenarios.outbox.inbox_list_scenarios import MySQLListScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import MySQLInboxScenarios
+from tests.support.scenarios.outbox.server_fault_scenarios import ServerFaultScenarios
 from tests.support.scenarios.outbox.server_scenarios import MySQLRelayScenarios
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, ServerSessionScenarios
 from tests.support.scenarios.outbox.setup_scenarios import ServerSetUpScenarios
@@ -110,6 +111,10 @@ class TestLists(MySQLListScenarios):
 
 
 class TestHeldClaims(HeldClaimScenarios):
+    pass
+
+
+class TestServerFaults(ServerFaultScenarios):
     pass
 
 

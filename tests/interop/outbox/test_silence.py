@@ -13,6 +13,7 @@ from tests.interop.support import slow
 from tests.support.app import run_until, wait_for
 from tests.support.outbox.outages import DatabaseAddress, SilencingProxy
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
+from tests.support.scenarios.outbox.bulk_scenarios import read_bodies
 from tests.support.scenarios.outbox.held_claim_scenarios import (
     LIST,
     HeldClaimScenarios,
@@ -21,6 +22,7 @@ from tests.support.scenarios.outbox.held_claim_scenarios import (
     publish_orders,
     read_reports,
 )
+from tests.support.scenarios.outbox.server_fault_scenarios import ServerFaultScenarios
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems lack some of the socket options")
 
@@ -73,6 +75,11 @@ class TestHeldClaims(HeldClaimScenarios):
     pass
 
 
+@on_drivers("psycopg", *slow("asyncpg", "psycopg2", "pg8000"))
+class TestServerFaults(ServerFaultScenarios):
+    pass
+
+
 @pytest.mark.parametrize(
     ("own", "options", "changed"),
     [
@@ -116,6 +123,36 @@ def test_wait_is_limited_without_any_new_privilege(project, broker, caplog, with
     with project.open_transaction(insert_record("a")), create_worker(project, broker, 0.1, **LIST):
         wait_for(lambda: read_reports(caplog))
     assert find_changed_settings(project, broker, **LIST) == changed
+
+
+@on_drivers("asyncpg", *slow("psycopg", "psycopg2", "pg8000"))
+def test_several_sends_need_no_set_config(project, broker):
+    def send_twice(context):
+        context.send("invoices", "first")
+        context.send("invoices", "second")
+
+    role = f"worker_{uuid.uuid4().hex}"
+    project.sql(f"CREATE ROLE {role} LOGIN")
+    project.sql(f"GRANT SELECT, INSERT ON ALL TABLES IN SCHEMA public TO {role}")
+    project.sql(f"GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO {role}")
+    project.sql("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC")
+    project.reconnect(role)
+    publish_orders(broker, "a")
+    run_until(create_worker(project, broker, during=send_twice), processed=1)
+    with project.bulk_transaction() as (_, send_many):
+        send_many("invoices", ["third", "fourth"])
+    assert read_bodies(project) == ["first", "second", "third", "fourth"]
+
+
+def test_timeout_that_the_log_names_frees_the_claim_of_a_suspended_worker(project, broker, caplog):
+    """To the server, a transaction that stays idle is the same as that of a suspended process."""
+    publish_orders(broker, "a")
+    with project.open_transaction(insert_record("a")) as holder, create_worker(project, broker, 0.1) as worker:
+        assert "idle_in_transaction_session_timeout" in wait_for(lambda: read_reports(caplog))[0]
+        holder.exec_driver_sql("SET idle_in_transaction_session_timeout = 500")
+        wait_for(lambda: worker.health.processed)
+        holder.invalidate()
+    assert project.effects == ["a"]
 
 
 @on_drivers("psycopg", *slow("asyncpg"))

@@ -34,6 +34,7 @@ from tests.support.scenarios.outbox import (
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
 from tests.support.scenarios.outbox.held_claim_scenarios import HeldClaimScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import publish, run_until
+from tests.support.scenarios.outbox.server_fault_scenarios import ServerFaultScenarios
 from tests.support.scenarios.outbox.tenant_scenarios import TenantScenarios
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -209,6 +210,10 @@ class TestTenants(TenantScenarios):
 
 
 class TestHeldClaims(HeldClaimScenarios):
+    pass
+
+
+class TestServerFaults(ServerFaultScenarios):
     pass
 
 

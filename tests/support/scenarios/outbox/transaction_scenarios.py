@@ -230,6 +230,17 @@ class MySQLTransactionScenarios(ServerTransactionScenarios):
             health = bill(project, broker, transfer, copies=2)
         assert (health.skipped, health.dead_lettered, project.effects) == (1, 0, ["a"])
 
+    def test_failed_rollback_does_not_hide_a_deadlock(self, project, broker):
+        def transfer(context):
+            with project.savepoint(context):
+                project.execute(context, "UPDATE stock SET sold = sold + 1 WHERE id = 1")
+                provoke()
+                project.execute(context, "UPDATE stock SET sold = sold + 1 WHERE id = 2")
+
+        with deadlock(project) as provoke:
+            health = bill(project, broker, transfer)
+        assert health.failures == 0
+
     @pytest.mark.parametrize("table", ["jmsish_inbox", "jmsish_outbox"])
     def test_table_without_transactions_pauses_the_inbox_but_not_the_relay(self, project, broker, caplog, table):
         project.sql(f"ALTER TABLE {table} ENGINE = MyISAM")
