@@ -6,6 +6,9 @@
     selector.matches(message)
 
 A selector can refer to headers and properties, but not to the body.
+
+General evaluators such as evalidate and rule-engine lack SQL's three-valued logic. This one also reads properties
+straight from the encoded message, which is faster than decoding the message first.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A message store in one SQLite database, as specified in ``docs/bundled-broker/store-format.md``."""
+"""A message store in one SQLite database, as specified in ``docs/bundled-broker/store-format.md``.
+
+Release 0.2.0 also opens format 2. It ignores the definitions of the kind ``moves``, and clears the in-use mark unread.
+"""
 
 from __future__ import annotations
 

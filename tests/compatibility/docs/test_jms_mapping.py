@@ -1,5 +1,6 @@
 """The JMS mapping's rules and tables cover all of Jakarta Messaging 3.1, and name only members that exist."""
 
+import fnmatch
 import re
 
 import pytest
@@ -22,11 +23,12 @@ _, REGULAR, IRREGULAR, NOT_PROVIDED = read("docs/reference/jms-mapping.md").spli
 IRREGULAR_MEMBERS = {
     (name, member) for names, members, _ in read_rows(IRREGULAR) for name in names for member in members
 }
-MISSING_TYPES = {name for names, _ in read_rows(NOT_PROVIDED) for name in names}
 JAKARTA = {
     name: members
     for name, *members in map(str.split, read("tests/compatibility/docs/jakarta-jms-3.1.txt").splitlines()[1:])
 }
+MISSING_PATTERNS = {pattern for patterns, _ in read_rows(NOT_PROVIDED) for pattern in patterns}
+MISSING_TYPES = {name for pattern in MISSING_PATTERNS for name in fnmatch.filter(JAKARTA, pattern)}
 
 
 def follows_the_rules(name, member):

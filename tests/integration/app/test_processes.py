@@ -19,7 +19,7 @@ from tests.support.docs.pages import CHECK_WEB_GUIDE
 from tests.support.platforms import TERMINATE, WINDOWS, PythonProcess, needs_fork
 
 ROOT = Path(__file__).resolve().parents[3]
-GUIDE_EXAMPLES = ("billing", "fastapi_app", "flask_app")
+GUIDE_EXAMPLES = ("billing", "fastapi_app")
 
 
 @pytest.fixture

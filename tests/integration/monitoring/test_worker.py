@@ -146,4 +146,5 @@ def test_reference_lists_exactly_the_metrics_that_are_served(tmp_path):
         with MonitoringServer("127.0.0.1:0", broker, create_worker(broker), relay) as server:
             served = re.findall(r"^# TYPE (jmsish_\w+)", fetch(server.url, "/metrics")[1], re.MULTILINE)
     documented = read("docs/reference/observability.md").partition("## Prometheus")[2]
-    assert set(re.findall(r"`(jmsish_\w+)`", documented)) == set(served)
+    # Only the parent of --processes serves the restarts.
+    assert set(re.findall(r"`(jmsish_\w+)`", documented)) == {*served, "jmsish_worker_restarts_total"}

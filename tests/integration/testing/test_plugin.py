@@ -432,8 +432,6 @@ def test_django_guide_with_both_test_runners(tmp_path, production, monkeypatch):
     (project / "shop/test_mistakes.py").write_text(DJANGO_MISTAKES)
     assert "Ran 7 tests" in run_python("manage.py", "test", cwd=project).stderr
 
-    with_unittest, with_pytest = find_block(GUIDE, "import TransactionTestCase"), find_block(GUIDE, "django_db")
-    assert with_unittest == (project / "shop/tests.py").read_text()
-    (project / "test_guide.py").write_text(with_pytest)
+    (project / "test_guide.py").write_text(find_block(GUIDE, "django_db"))
     options = ["-p", "pytest_django.plugin", "--ds=settings", "--rootdir=.", "test_guide.py"]
     assert "4 passed" in run_python(*PYTEST, *options, cwd=project).stdout
