@@ -45,7 +45,7 @@ class GroupReadAhead:
         link, buffer = consumer.link, consumer.buffer
         if consumer.declines is None or link is None or link.credit > 0 or not link.remote_attached:
             return
-        if consumer.closing or consumer.drain.future is not None or len(buffer) >= MAX_UNREAD:
+        if consumer.closing or consumer.drain.withholds_credit or len(buffer) >= MAX_UNREAD:
             return
         max_bytes = consumer.session.connection.options.prefetch_bytes
         if max_bytes and sum(len(each.payload) for each in buffer) >= max_bytes:
@@ -59,7 +59,7 @@ class GroupReadAhead:
         consumer = self._consumer
         self._checks = 0
         # The delivery answers a request of ``make_room`` if the link is draining, but no requeue or receive is waiting.
-        is_extra = delivery.link.drain and consumer.drain.future is None and consumer.waiter is None
+        is_extra = delivery.link.drain and not consumer.drain.withholds_credit and consumer.waiter is None
         if not is_extra:
             return False
         group = read_group(consumer, delivery)

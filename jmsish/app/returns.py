@@ -119,7 +119,7 @@ class ReturnedMessages:
         """Wait for what the closing consumer has asked for. Return the next message if ``must_finish`` holds for it."""
         consumer = self._consumer
         # Another unit is already draining the consumer, and makes this same check afterwards.
-        if consumer.drain.future is not None:
+        if consumer.drain.withholds_credit:
             return None
         # A returned message may be on its way. The session's close would release it alone, behind its successors.
         if not consumer.unsettled:
