@@ -173,7 +173,7 @@ class ListUnit(Unit):
     def _put_first(self, jobs: list[Job]) -> Iterator[None]:
         """Move messages ahead of the others in hand, because a unit works on the first ones.
 
-        Afterwards, restore the order of arrival, in which unfinished messages must go back to the broker.
+        Afterwards, restore the order of arrival, in which the unit lists and releases its unfinished messages.
         """
         arrived = self._jobs.copy()
         self._jobs[:] = dict.fromkeys(jobs + arrived)

@@ -238,6 +238,14 @@ class TestFail:
         assert service.times == [0, 1, 1, 1, 3, 3, 3, 3]
         assert service.dead == [*"acd"]
 
+    def test_held_messages_regain_their_order_after_each_retry(self, service):
+        for body in "abc":
+            service.send(body, message_id=f"ID:{body}")
+        service.start(report("abc"))
+        service.advance(1)
+        assert spell(service.calls) == "abc a b c"
+        assert service.worker.health.listeners[0].held == ("ID:a", "ID:b", "ID:c")
+
     def test_each_error_has_its_usual_meaning(self, service):
         errors = {"a": jmsish.DependencyDown(retry_after=10), "b": KeyError(), "c": jmsish.DeadLetter()}
         observed = []

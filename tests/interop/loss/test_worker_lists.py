@@ -89,8 +89,6 @@ def test_stops_during_a_pause_spend_no_low_delivery_limit_on_order(server, site,
 
 @on_brokers("rabbitmq:quorum")
 def test_stop_during_the_second_retry_returns_the_messages_in_their_order(site, app):
-    """A quorum queue keeps the order in which messages go back, whereas the bundled broker restores its own."""
-
     def fail_and_pause_on_b(bodies, context):
         report(bodies, jmsish.DependencyDown if bodies == ["b"] else KeyError)(bodies, context)
 
