@@ -1,6 +1,6 @@
 """A message store in one SQLite database, as specified in ``docs/bundled-broker/store-format.md``.
 
-Release 0.2.0 also opens format 2. It ignores the definitions of the kind ``moves``, and clears the in-use mark unread.
+Release 0.2.0 also opens format 2. It ignores the definitions of the kind ``moves``.
 """
 
 from __future__ import annotations
