@@ -7,6 +7,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from jmsish.broker.config.bindings import TOPIC
+from jmsish.broker.emulation.rabbitmq_queue import MAX_LENGTH
 from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.links.incoming import IncomingLink
 from jmsish.broker.links.outgoing import OutgoingLink
@@ -111,7 +112,7 @@ class RecordingTap(Tap):
             self._record.sent.append(([Queue(target)], letter))
             action += f" and puts it into {Queue(target)}"
         self._timeline.add(f"the broker {action}: {reason}")
-        if reason != EXPIRED:  # the sender has asked for that
+        if reason not in (EXPIRED, MAX_LENGTH):  # the sender or the queue's arguments have asked for that
             self._record.errors.append(JMSError(f"the broker has dead-lettered a message from {queue!r}: {reason}"))
 
     # Faults

@@ -1,7 +1,7 @@
 """Runs an application's everyday operations on a profile and on its real broker. Any unlisted difference fails.
 
-A probe returns what the application would see. To accept a new difference, describe it in the manual's table of
-profiles, and add it to `LISTED`.
+A probe returns what the application would see. To accept a new difference, describe it in the manual's list for
+the profile, and add it to `LISTED`.
 """
 
 import threading
@@ -34,7 +34,8 @@ class Difference(NamedTuple):
 
 LISTED = {
     "artemis": {
-        "count_of_a_large_poison_message": Difference(10, 1, "counts the deliveries of a message above 100 kB"),
+        "count_of_a_large_poison_message": Difference(10, 1, "counts the deliveries of a large message"),
+        "destination_of_a_dead_letter": Difference("NAME", "DLQ", "`jms_destination` of a dead letter"),
         "large_property": Difference("ok", "SendRejectedError", "accepts properties of 600 kB"),
         "count_after_expiry": Difference(1, 3, "leaves expired messages out of `queue_info`"),
         "subscription_backlog": Difference(
@@ -47,7 +48,8 @@ LISTED = {
     "rabbitmq": {
         "order_after_two_lost_connections": Difference("0123", "1203", "restores the queue's order"),
         "large_body": Difference("ok", "SendRejectedError", "accepts a message above 16 MiB"),
-        "anonymous_send_to_a_bare_name": Difference("ok", "SendRejectedError", "version 1 address"),
+        "condition_of_a_full_queue": Difference("amqp:resource-limit-exceeded", None, "has an error condition"),
+        "new_sender_to_a_queue_that_was_full": Difference("SendRejectedError", "ok", "refuses new sessions too"),
         "empty_key_for_one_word": Difference(True, False, "`*` matches an empty key"),
         "equivalent_patterns": Difference(False, True, "`#.*` and `*.#` are one binding"),
         "float_header_for_an_integer": Difference(True, False, "the header 1.0 matches 1"),
@@ -266,7 +268,44 @@ def count_of_a_large_poison_message(case):
     return list_delivery_counts(case, "x" * 200_000)[-1]
 
 
+@probe
+def destination_of_a_dead_letter(case):
+    if case.is_rabbitmq:  # it has no default dead-letter queue
+        return None
+    case.fill(1, properties={"probe": case.queue})
+    session = case.connect().create_session(**CLIENT)
+    [message] = case.read(1, session.create_consumer(case.queue))
+    message.properties["JMS_AMQP_ACK_TYPE"] = 2
+    message.acknowledge()
+    [letter] = case.read(1, session.create_consumer("DLQ", f"probe = '{case.queue}'"))
+    letter.acknowledge()
+    return letter.jms_destination.name.replace(case.queue, "NAME")
+
+
 # Queue operations
+
+
+def overfill(case):
+    """Send to a limited RabbitMQ queue until it refuses, and return the error."""
+    case.jms.declare_queue(case.queue, arguments={"x-max-length": 5, "x-overflow": "reject-publish"})
+    with pytest.raises(jmsish.SendRejectedError) as refusal:
+        case.fill(20)
+    return refusal.value
+
+
+@probe
+def condition_of_a_full_queue(case):
+    return overfill(case).condition if case.is_rabbitmq else None
+
+
+@probe
+def new_sender_to_a_queue_that_was_full(case):
+    if not case.is_rabbitmq:
+        return None
+    overfill(case)
+    session = case.connect().create_session()
+    case.read(case.count()[0] - 5, session.create_consumer(case.queue, prefetch=0))
+    return attempt(session.create_producer(case.queue).send, "a")
 
 
 @probe
@@ -519,6 +558,6 @@ def test_profile_differs_only_as_listed(server, probe):
 
 @pytest.mark.parametrize("profile", LISTED)
 def test_manual_lists_each_difference(profile):
-    table = read("docs/reference/brokers.md").partition("## Emulation")[2]
-    [row] = [line for line in table.splitlines() if line.startswith(f"| `{profile}` |")]
-    assert [each.wording for each in LISTED[profile].values() if each.wording not in row] == []
+    section = read("docs/reference/brokers.md").partition(f"### The `{profile}` emulation")[2].partition("\n#")[0]
+    text = " ".join(section.split())
+    assert [each.wording for each in LISTED[profile].values() if each.wording not in text] == []

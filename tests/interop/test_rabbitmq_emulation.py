@@ -3,8 +3,10 @@
 A scenario asserts the outcome that matters, and returns everything else that an application could see.
 """
 
+import string
 import uuid
 from contextlib import ExitStack
+from queue import SimpleQueue
 
 import pytest
 
@@ -204,6 +206,7 @@ def dead_letter_without_a_target_is_held_on_request(topology):
     assert topology.send(work, "ab") == "ab"
     wait_until(lambda: topology.count(work) == 0, "the expiry")
     assert topology.send(work, "c") == ""
+    assert topology.jms.purge_queue(work) == 0
 
 
 @scenario()
@@ -270,6 +273,29 @@ def retry_loop_through_a_waiting_queue(topology):
     messages = [topology.receive(work, outcome) for outcome in (REJECT, REJECT, REJECT, ACCEPT)]
     assert list_deaths(messages[-1]) == [(waiting, "expired", 3), (work, "rejected", 3)]
     return [describe(message) for message in messages]
+
+
+@scenario()
+def competing_listeners_retry_beside_a_live_sender(topology):
+    route = {"dead_letter_exchange": "", "dead_letter_routing_key": topology.prefix + "work"}
+    waiting = topology.declare_queue("waiting", message_ttl=10, **route)
+    work = topology.declare_queue("work", dead_letter_exchange=topology.declare_exchange("retry", waiting))
+    finished = SimpleQueue()
+
+    def succeed_at_the_third_attempt(message):
+        if "x-opt-deaths" in message.annotations and (work, "rejected", 2) in list_deaths(message):
+            settle(message, ACCEPT)
+            finished.put(message.body)
+        else:
+            settle(message, REJECT)
+
+    for _ in range(2):
+        session = topology.connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        session.create_consumer(work).listener = succeed_at_the_third_attempt
+    sent = topology.send(work, string.ascii_lowercase)
+    assert "".join(sorted(finished.get(timeout=TIMEOUT) for _ in sent)) == string.ascii_lowercase
+    assert topology.count(waiting) == 0
+    assert topology.count(work) == 0
 
 
 @scenario()
@@ -385,6 +411,50 @@ def valid_and_invalid_arguments(topology):
     }
     options = {f"{name}={value}": {name: value} for name in values for value in values[name]}
     return {name: attempt(topology.declare_queue, name, **option) for name, option in options.items()}
+
+
+@scenario("classic")
+def exchanges_that_differ_in_durability(topology):
+    descriptions = []
+    for durable in False, True:
+        name = topology.declare_exchange(str(durable), durable=durable)
+        topology.jms.declare_exchange(name, "topic", durable=durable)
+        with pytest.raises(jmsish.IllegalStateError) as conflict:
+            topology.jms.declare_exchange(name, "topic", durable=not durable)
+        descriptions.append(str(conflict.value))
+    return descriptions
+
+
+@scenario("classic")
+def key_that_needs_encoding(topology):
+    key = "images/Zürich R&#D&#65;"
+    work, dead = topology.declare_with_dead_letters()
+    shop = topology.declare_exchange("shop", work, key=key)
+    topology.jms.send(f"/exchanges/{shop}/{key}", "a")
+    assert topology.receive(work, REJECT).annotations["x-routing-key"] == key
+    topology.jms.unbind_queue(work, shop, key)
+    assert attempt(topology.jms.send, f"/exchanges/{shop}/{key}", "b") == "UnroutableError"
+    return topology.expect(dead, "a")
+
+
+@scenario("classic")
+def addresses_from_a_client_that_encodes_nothing(topology):
+    shop = topology.declare_exchange("shop", topology.declare_queue("a b"))
+    queues = [f"/queues/{topology.prefix}{name}" for name in ("a b", "a%20b", "a/b")]
+    targets = [f"/exchanges/{shop}/a{key}" for key in (*string.punctuation, " ", "ü", "%C3%bc", "%2", "\n")]
+    targets += [*queues, "/queues/", "/exchanges/", "/exchanges/amq.default/a"]
+    targets += [f"/exchanges/{shop}/", f"/exchange/{shop}/a b"]
+    results = {}
+    with jmsish.connect(topology.url, profile="unknown") as connection:
+        session = connection.create_session()
+        anonymous = session.create_producer()
+        for address in targets:
+            results["link", address] = attempt(session.create_producer, address)
+            results["to", address] = attempt(anonymous.send, "a", destination=address)
+        for address in queues:
+            results["source", address] = attempt(session.create_consumer, address)
+    assert results["link", f"/exchanges/{shop}/aü"] != "ok"
+    return results
 
 
 @on_brokers("rabbitmq:quorum")

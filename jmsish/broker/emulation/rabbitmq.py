@@ -5,6 +5,7 @@ Error texts follow the real broker's.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -12,6 +13,7 @@ from typing import Any, Final
 from urllib.parse import unquote
 
 from jmsish.broker.common.errors import Rejection
+from jmsish.broker.common.names import TEMPORARY
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.emulation.rabbitmq_dead_letters import DeadLetterRouter
@@ -32,7 +34,8 @@ from jmsish.broker.queues.message_parser import address_of, subject_of
 from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.broker.server.broker import Broker
-from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
+from jmsish.broker.server.connection import ServerConnection
+from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, PRECONDITION_FAILED
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.sections import sort_sections
 from jmsish.codec.states import RELEASED, AmqpError, Modified
@@ -43,6 +46,11 @@ from jmsish.engine.session import EngineSession
 
 _SETTLED: Final = 1
 """The sender settle mode in which messages are sent pre-settled."""
+_CHARACTER: Final = r"(?:[A-Za-z0-9!$&'()*+,.:;=@_~-]|%[0-9A-Fa-f]{2})"
+"""A character of a path segment (RFC 3986, 3.3)."""
+_VERSION_2: Final = re.compile(
+    rf"/queues/{_CHARACTER}+|/exchanges/(?!amq\.default(?:/|$)){_CHARACTER}+(?:/{_CHARACTER}*)?"
+)
 
 
 class RabbitMQ3Nodes(EmulatedNodes):
@@ -142,6 +150,21 @@ class RabbitMQConnection(EmulatedConnection):
             raise self.emulation.unsupported("direct reply-to (rabbitmq:volatile-queue)")
         if terminus.dynamic and "temporary-queue" not in terminus.capabilities:
             raise Rejection(NOT_IMPLEMENTED, f"Dynamic {type(terminus).__name__.lower()} not supported")
+        address = terminus.address or ""
+        if address.startswith(("/queues/", "/exchanges/")) and not _VERSION_2.fullmatch(address):
+            raise Rejection(INVALID_FIELD, f'Attach refused: {{bad_address_string,<<"{address}">>}}')
+
+    def _find_address_error(self, handler: IncomingLink, payload: bytes) -> AmqpError | None:
+        """Return an error for a message on an anonymous link whose ``to`` is not a valid version 2 address."""
+        if handler.queue is not None or handler.topic is not None:
+            return None
+        address, _ = address_of(payload)
+        if address is None or _VERSION_2.fullmatch(address):
+            return None
+        # The bundled broker's own nodes have no address of that form.
+        if address.startswith(TEMPORARY) or self.request_node(address) is not None:
+            return None
+        return AmqpError(PRECONDITION_FAILED, f"bad 'to' address string: {address}")
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
         """Apply no filter and echo none in the attach response: RabbitMQ applies filters to streams only."""
@@ -154,6 +177,9 @@ class RabbitMQConnection(EmulatedConnection):
             raise Rejection(DECODE_ERROR, "message has no body")
         with suppress(ValueError):  # The link rejects a message that cannot be read, with the usual error.
             if handler.sink is None:
+                if (error := self._find_address_error(handler, delivery.payload)) is not None:
+                    handler.reject(delivery, error)
+                    return
                 delivery.payload = as_published(delivery.payload)
                 if (route := _find_route(handler, delivery.payload)) is not None:
                     delivery.payload = with_route(delivery.payload, *route)
@@ -169,7 +195,8 @@ class RabbitMQConnection(EmulatedConnection):
         if self.broker.store is None:
             enqueue(others, arrival, payload)
         elif others.queues:
-            self.broker.store.send(self, (others, arrival, payload), lambda error: None)
+            host: ServerConnection = self
+            self.broker.store.send(host, (others, arrival, payload), lambda error: None)
         for queue in full:
             self._nodes.dead_letters.publish_refused(queue, payload)
 

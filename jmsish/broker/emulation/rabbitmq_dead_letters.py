@@ -24,8 +24,10 @@ from jmsish.broker.queues.dead_letters import EXPIRED
 from jmsish.broker.queues.entries import Arrival, History
 from jmsish.broker.queues.settlement import TOO_MANY_ATTEMPTS
 
-_RETRY_SECONDS: Final = 1.0
-"""How long a queue holds a dead letter that it cannot pass on, before it tries again."""
+_RETRY_SECONDS: Final = 180.0
+"""How long a queue holds a dead letter that it cannot pass on: ``dead_letter_worker_publisher_confirm_timeout``."""
+_FROZEN_SECONDS: Final = 1.0
+"""How long it does so if an exchange is frozen, which only the bundled broker can do."""
 _HELD: Final = "x-jmsish-held"
 """Marks a held dead letter, with the reason for its death and the names of the queues that already have it."""
 
@@ -64,7 +66,7 @@ class DeadLetterRouter:
         try:
             targets = self._find_targets(source, letter)
         except GateClosed:
-            _hold(source, letter, reason, served)
+            _hold(source, letter, reason, served, _FROZEN_SECONDS)
             return
         for target in targets:
             if target.name not in served and self._offer(source, target, letter):
@@ -72,7 +74,7 @@ class DeadLetterRouter:
                 self._report(source, letter, reason, target.name)
         is_complete = served and all(target.name in served for target in targets)
         if source.declaration.is_at_least_once and not is_complete:
-            _hold(source, letter, reason, served)
+            _hold(source, letter, reason, served, _RETRY_SECONDS)
         elif not served:
             self._report(source, letter, reason, "")
 
@@ -104,5 +106,5 @@ class DeadLetterRouter:
             self._nodes.on_dead_letter(source.name, letter, reason, target, letter if target else None)
 
 
-def _hold(source: RabbitMQQueue, letter: bytes, reason: str, served: list[str]) -> None:
-    source.hold(annotated(letter, {_HELD: [reason, *served]}), _RETRY_SECONDS)
+def _hold(source: RabbitMQQueue, letter: bytes, reason: str, served: list[str], seconds: float) -> None:
+    source.hold(annotated(letter, {_HELD: [reason, *served]}), seconds)

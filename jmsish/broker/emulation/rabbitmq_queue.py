@@ -108,7 +108,8 @@ class RabbitMQQueue(Queue):
         return max(deliverable - credit, 0) + self.delayed
 
     def purge(self) -> int:
-        self._was_full = False
+        # The next trim notices that there is room again.
+        self.wake()
         return super().purge()
 
     def expire_at(self, block: Block, index: int) -> None:
