@@ -1,7 +1,7 @@
 """A message consumer: a receiving link, its credit and its prefetch buffer.
 
 A delivery waits in the buffer until the application receives it. From then on, the session's delivery tracker owns it.
-A delivery that is never received is released, which leaves its delivery count unchanged.
+A delivery that is never received is released, or left to the detach. Either leaves its delivery count unchanged.
 
 Consumers that share a session and a queue are *siblings*. They get credit only on demand, so that an idle consumer does
 not hold messages that its sibling is waiting for. A sibling's credit window (the most messages that may be buffered or
@@ -167,7 +167,19 @@ class ClientConsumer(LinkOwner):
     @property
     def keeps_unread(self) -> bool:
         """Whether a requeue must leave the buffer as it is."""
-        return self.link_replaced or (self.redelivery.keeps_buffer and not self.closing)
+        if self.link_replaced:
+            return True
+        return self.leaves_unread_to_detach if self.closing else self.redelivery.keeps_buffer
+
+    @property
+    def leaves_unread_to_detach(self) -> bool:
+        """Whether a detach is about to return the unread messages, on a broker where a release can harm them."""
+        session = self.session
+        if not session.connection.vendor.closes_without_release:
+            return False
+        # A link that stays attached would withhold them, and a sibling can keep their order only after a release.
+        needs_release = self.unsettled or self.in_transaction or session.has_sibling(self)
+        return session.closed or (self.closed and not needs_release)
 
     @property
     def may_hold_unread(self) -> bool:
@@ -797,7 +809,10 @@ class ClientConsumer(LinkOwner):
 
     def _drop_unread(self) -> None:
         """Empty the buffer after the link has ended. The broker requeues the messages itself."""
+        trace = self.session.connection.trace
         for delivery in self.take_unread():
+            if trace is not None and self.leaves_unread_to_detach and not self.browsing:
+                trace.log_delivery("released", delivery, self.destination)
             delivery.link.session.forget(delivery)
             if delivery.stream is not None:
                 delivery.stream.drop()
@@ -853,13 +868,15 @@ class ClientConsumer(LinkOwner):
         self.wake_receiver()
 
     def close(self) -> Procedure[None]:
-        """Release the unread messages, and detach the link once the delivered ones are settled."""
+        """Return the unread messages, and detach the link once the delivered ones are settled."""
         return close_quietly(self._close(), lambda: self.session.failure is not None)
 
     def _close(self) -> Procedure[None]:
         self.begin_close()
         if self.closed:
             return
+        if self.unsettled and self.session.connection.vendor.closes_without_release:
+            self.session.deliveries.flush_lazy()  # A pending DUPS_OK acknowledgement would delay the detach.
         self._start_closing()
         try:
             if self.link is not None:
@@ -867,7 +884,11 @@ class ClientConsumer(LinkOwner):
         finally:
             self.session.remove_consumer(self)
             self.detach_if_unused()
+        has_left_unread = bool(self.buffer) and self.leaves_unread_to_detach and not self.browsing
         yield from self._wait_detached()
+        if has_left_unread and self.session.is_active and not self.session.is_interrupted:
+            # Artemis responds to the detach before it requeues, so another connection could still get a later message.
+            yield self.session.round_trip(), self.session.connection.close_deadline()
 
     def abandon(self) -> None:
         """Detach at once, without a drain. The broker requeues whatever is unsettled."""

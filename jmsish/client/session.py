@@ -889,6 +889,10 @@ class ClientSession:
             unacknowledged = self.deliveries.take_unacknowledged()
             if self.failure is None:
                 self.deliveries.return_to_broker(consumers, unacknowledged)
+                # After a detach, Artemis requeues before it responds to the end. Without one, it does so later.
+                for consumer in consumers:
+                    if consumer.buffer and consumer.leaves_unread_to_detach:
+                        consumer.abandon()
 
     def _end_links(self) -> None:
         """End the links of a closed session, and the waits for them. The end frame detaches them all."""

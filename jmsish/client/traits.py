@@ -84,6 +84,8 @@ class Traits:
     """The broker can end a drain before it has dispatched a waiting message, which the next drain then gets."""
     loses_drain_credit: bool = False
     """A message that arrives during a drain can stall it, until the link's credit is withdrawn and granted again."""
+    closes_without_release: bool = False
+    """A detach requeues unread messages in order and uncounted, whereas a release can delay or delete them."""
     counts_subscription_stops: bool = False
     """A durable subscription counts a failed delivery for each unfinished message, even at a clean detach."""
     limits_deliveries: bool = False

@@ -68,6 +68,7 @@ VENDOR = Vendor(
     on_tick=_wake_for_idle_consumers,
     queue_admin=ArtemisAdmin,
     answers_pipelined_close=False,
+    closes_without_release=True,
     limits_deliveries=True,
     max_counted_bytes=LARGE_MESSAGE_BYTES,
     stalls_on_groups=True,
