@@ -34,8 +34,6 @@ class LinkDrain:
         """Whether the consumer's usual credit is suspended: from `start` or `withhold_credit` until `end`."""
         self.precedes_requeue = False
         """The consumer's unread messages will be released when the drain completes."""
-        self.is_requested = False
-        """Whether the current drain has needed a request. Without one, it says nothing about the queue."""
         # A streamed delivery that is being discarded, and that got extra credit so that the broker would finish it. The
         # drain is requested again once it is complete.
         self._stalled: Delivery | None = None
@@ -96,7 +94,6 @@ class LinkDrain:
         future: Future[None] = StepFuture()
         self.link = link
         self.future = future
-        self.is_requested = False
         self.withholds_credit = True
         if link is None or not link.remote_attached:
             complete(future)
@@ -108,7 +105,8 @@ class LinkDrain:
 
     def request(self, link: Link, credit: int = 1) -> None:
         """Write the request. Called on its own, this withdraws the link's credit without waiting."""
-        link.remote_credit, self._last_requested, self.is_requested = None, link, True
+        link.remote_credit = None
+        self._last_requested = link
         if self._connection.profile.has(DRAIN):
             link.flow(max(link.credit, credit, 1), drain=True)
         else:  # A drain would end the session on RabbitMQ 3, so withdraw the credit and request confirmation.

@@ -64,6 +64,22 @@ class Rounds:
         await self.session.rollback()
         await self.receive(5)
 
+    async def rollback_after_poll(self):
+        await self.receive(1)
+        self.sender.start(self.unsent)
+        if (message := await self.consumer.receive_no_wait()) is not None:
+            self.received.append(message)
+        self.failed = len(self.received)
+        await self.session.rollback()
+        await self.receive(5)
+
+    async def reopen(self):
+        await self.receive(2)
+        await self.session.commit()
+        await self.consumer.close()
+        self.consumer = await self.open()
+        await self.receive(3)
+
     async def recover(self):
         await self.receive(3)
         await self.session.recover()
@@ -113,10 +129,10 @@ class Rounds:
         if way == "listener":
             self.calls, self.awaited_calls = self.api.log(), 0
             self.consumer.listener = self.on_message
-        failed = FAILED.get(way, 0)
+        self.failed = FAILED.get(way, 0)
         for start in range(0, 5 * ROUNDS, 5):
             bodies, self.received = [str(start + offset) for offset in range(5)], []
-            early = 1 if way == "nothing_to_release" else 5
+            early = 1 if way in ("nothing_to_release", "rollback_after_poll") else 5
             sender.start(bodies[:early])
             self.unsent, self.may_be_late = bodies[early:], False
             await getattr(self, way)()
@@ -125,6 +141,7 @@ class Rounds:
             if self.may_be_late and [message.body for message in self.received] != bodies:
                 self.late += 1
                 self.received.sort(key=lambda message: int(message.body))
+            failed = self.failed
             seen = [(message.body, message.delivery_count) for message in self.received]
             if [body for body, _ in seen] != bodies[:failed] + bodies:
                 self.faults.append(f"reordered: {seen}")
@@ -135,7 +152,7 @@ class Rounds:
 FAILED = {"rollback": 3, "recover": 3, "listener": 1}
 MODES = {"recover": AcknowledgeMode.CLIENT, "listener": AcknowledgeMode.AUTO}
 WITH_TWO_CONSUMERS = ["second_consumer", "nothing_to_release", "close_before_commit"]
-WAYS = [*FAILED, "commit_always", *WITH_TWO_CONSUMERS]
+WAYS = [*FAILED, "rollback_after_poll", "reopen", "commit_always", *WITH_TWO_CONSUMERS]
 
 
 @pytest.mark.parametrize("setup", ["queue-1000", *slow("queue-1", "queue-0", "subscription-10")])

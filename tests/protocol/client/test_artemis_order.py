@@ -5,8 +5,9 @@ import pytest
 from jmsish import AcknowledgeMode, MessageFormatError, OperationTimeoutError, Queue
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.vendors.artemis import order
+from jmsish.codec import encode, encode_described
 from jmsish.codec.states import AmqpError
-from tests.support.protocol.racing_peer import RacingPeer
+from tests.support.protocol.racing_peer import Entry, RacingPeer
 
 CLIENT, AUTO = AcknowledgeMode.CLIENT, AcknowledgeMode.AUTO
 
@@ -73,10 +74,16 @@ def test_message_found_by_a_look_ahead_is_not_searched_for_again():
 
 @pytest.mark.parametrize(
     ("passing", "expected"),
-    [([1, 1, 1], "1* 2 3 4 none"), ([1, 1, 2, 3], "1* 2 3 4 5 6 7 8 none"), ([1, 1, 2, 4], "2 1* 3 4 5 6 7 8 9 none")],
+    [
+        ([1, 1, 1], "1** 2 3 4 none"),
+        ([1, 1, 2, 3], "1** 2 3 4 5 6 7 8 none"),
+        ([1, 1, 2, 4], "2 1** 3 4 5 6 7 8 9 none"),
+    ],
 )
 def test_search_past_direct_deliveries_is_bounded_and_loses_nothing(passing, expected):
     peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.run(session.recover())
+    assert receive(peer, consumer, 1) == "1*"
     peer.run(session.recover())
     peer.script(credit=passing)
     assert receive(peer, consumer, len(expected.split())) == expected
@@ -248,7 +255,7 @@ def test_first_consumer_frees_stranded_messages_for_a_second():
 def strand_without_proof(closes_first=False):
     """Return a second consumer, while message 2 is stranded at the first, which had nothing to release."""
     peer, session, first = start(sent=1)
-    peer.script(drain=[0, 1])
+    peer.script(drain=[1])
     peer.run(first.close() if closes_first else session.commit())
     second = peer.consumer(session)
     assert len(peer.stranded[peer.links[0]]) == 1
@@ -416,3 +423,101 @@ def test_message_stranded_at_the_successor_precedes_one_that_the_closed_consumer
     second = peer.consumer(session, 1)
     peer.script(drain=[1], credit=[0, 0, 1])
     assert receive(peer, second, 2) == "2 3"
+
+
+def test_consumer_without_prefetch_searches_once_for_what_competitors_take():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=40)
+    peer.run(session.recover())
+    assert receive(peer, consumer, 1) == "1*"
+    peer.requeues = lambda entry: False
+    peer.run(session.recover())
+    assert receive(peer, consumer, 4) == "2 10 11 12"
+
+
+def test_search_is_short_until_a_returned_message_has_been_delivered_again():
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=20)
+    peer.run(session.recover())
+    del peer.queue[0]
+    peer.requeues = lambda entry: False
+    assert receive(peer, consumer, 2) == "2 5"
+
+
+def test_consumer_that_returns_nothing_is_drained_only_once():
+    peer, session, _ = start(sent=1)
+    peer.consumer(session)
+    assert peer.take_log().count("drain") == 1
+
+
+@pytest.mark.parametrize(("size", "downloads"), [(200_000, 2), (1_200_000, 1)])
+@pytest.mark.parametrize("closes", [False, True])
+def test_large_unread_message_is_downloaded_at_most_twice(monkeypatch, closes, size, downloads):
+    peer, session, first = start(sent=1)
+    monkeypatch.setattr(Entry, "encode", lambda entry: encode_described(0x75, encode(bytes(size))))
+    peer.send()
+    if closes:
+        peer.run(first.close())
+    else:
+        peer.consumer(session)
+    assert len(list_releases(peer)) == downloads
+
+
+def roll_back_after_an_empty_poll(stranded):
+    peer, session, consumer = start(prefetch=0, sent=1)
+    peer.script(drain=[stranded])
+    assert receive(peer, consumer, 1) == "none"
+    peer.run(session.rollback())
+    return peer, consumer
+
+
+@pytest.mark.parametrize(("is_gone", "expected"), [(False, "1* 2 3"), (True, "2 3 none")])
+def test_rollback_without_prefetch_releases_nothing(is_gone, expected):
+    peer, consumer = roll_back_after_an_empty_poll(stranded=0)
+    if is_gone:
+        peer.queue.clear()
+    peer.send(2)
+    assert receive(peer, consumer, 3) == expected
+    assert list_releases(peer) == []
+
+
+def test_message_that_a_poll_has_stranded_follows_the_rolled_back_one():
+    peer, consumer = roll_back_after_an_empty_poll(stranded=1)
+    assert receive(peer, consumer, 3) == "1* 2 none"
+
+
+def test_rollback_after_a_poll_keeps_the_order_without_the_permission_to_browse():
+    peer, consumer = roll_back_after_an_empty_poll(stranded=1)
+    peer.answer_attach = lambda link: link.refuse(AmqpError("amqp:unauthorized-access", "no BROWSE"))
+    assert receive(peer, consumer, 3) == "1* 2 none"
+
+
+def test_close_during_the_browse_for_a_rolled_back_message_loses_nothing():
+    peer, consumer = roll_back_after_an_empty_poll(stranded=1)
+    peer.answers_browsers = False
+    receiving = peer.begin(consumer.receive(None))
+    peer.run(consumer.close())
+    assert peer.run(receiving) is None
+    assert [entry.number for entry in peer.queue] == [1, 2]
+
+
+@pytest.mark.parametrize("mode", [AUTO, AcknowledgeMode.DUPS_OK])
+@pytest.mark.parametrize("closes_session", [False, True])
+def test_close_leaves_unread_messages_to_the_detach(mode, closes_session):
+    peer, session, consumer = start(mode, sent=3)
+    peer.run(session.close() if closes_session else consumer.close())
+    assert list_releases(peer) == []
+    assert [entry.number for entry in peer.queue] == [2, 3]
+
+
+@pytest.mark.parametrize("mode", [CLIENT, AcknowledgeMode.TRANSACTED])
+def test_closed_consumer_that_stays_attached_withholds_no_unread_message(mode):
+    peer, _, consumer = start(mode, sent=3)
+    peer.run(consumer.close())
+    assert consumer.link.attached
+    assert [entry.number for entry in peer.queue] == [2, 3]
+
+
+@pytest.mark.parametrize("product", ["qpid-dispatch-router", "jmsish"])
+def test_close_releases_if_the_peer_could_count_a_detach(product):
+    peer, _, consumer = start(AUTO, properties={"product": product})
+    peer.run(consumer.close())
+    assert list_releases(peer) == ["released 1"]

@@ -88,3 +88,19 @@ def test_unreadable_message_is_recognised(garbage):
     awaited = AwaitedMessages()
     awaited.add([], [garbage])
     assert awaited.choose([*parse("1"), garbage]) == 1
+
+
+def test_twin_of_a_dead_lettered_message_leaves_no_record():
+    awaited = AwaitedMessages()
+    awaited.add([without_id("on")], [without_id("off"), without_id("on")])
+    awaited.remove(without_id("off"))
+    awaited.remove(without_id("on"))
+    assert not awaited
+
+
+def test_messages_that_competitors_have_taken_are_forgotten():
+    awaited = AwaitedMessages()
+    for first in range(0, 5000, 1000):
+        awaited.add([], [without_id(first + offset) for offset in range(1000)])
+    assert not awaited.remove(without_id(0))
+    assert awaited.remove(without_id(4000))

@@ -25,7 +25,7 @@ from collections.abc import Iterable
 
 from jmsish.client.redelivery import priority_of
 from jmsish.codec import DecodeError
-from jmsish.codec.message import CREATION_TIME, bare_offset, delivery_count_of, peek_properties
+from jmsish.codec.message import CREATION_TIME, MESSAGE_ID, bare_offset, delivery_count_of, peek_properties
 from jmsish.codec.message.sections import APPLICATION_PROPERTIES, offset_after
 
 # A fingerprint covers both ends of the bare message. Its ID and timestamp, if any, are at the start. The sizes are
@@ -34,6 +34,8 @@ _HEAD_BYTES = 1024
 _TAIL_BYTES = 256
 EXCERPT_BYTES = 4096
 """The most that is needed of a message to recognise it. That leaves room for its annotations."""
+_MAX_MISSING = 2000
+"""Above this many missing messages, other consumers must have taken them. It is twice the default prefetch."""
 
 
 class AwaitedMessages:
@@ -50,6 +52,10 @@ class AwaitedMessages:
         """Whether a message went back by an outcome of its own, rather than by a rollback."""
         self.selectors: set[str | None] = set()
         """Those of the consumers that returned the messages. Under another one, older messages rightly come first."""
+        self.proof_bytes = 0
+        """The size of the first released message, if no failed one precedes it. A proof would download it again."""
+        self.may_have_twins = False
+        """Whether the first returned message has neither an ID nor a timestamp."""
         self._ignores_bodies = ignores_bodies
         self._awaited: Counter[int] = Counter()
         """The fingerprints, in the order in which the messages are due. Equal messages share an entry."""
@@ -64,9 +70,14 @@ class AwaitedMessages:
     def add(self, failed: list[bytes], unread: list[bytes], max_stranded: int = 0) -> None:
         """Record a return. The application has received the `failed` messages, so they precede all others."""
         self.max_stranded = max_stranded
+        if len(self._missing) > _MAX_MISSING:
+            for key in self._missing:
+                del self._awaited[key]
+            self._failed -= self._missing
         returned = [*failed, *unread]
         if returned and (failed or not self._awaited):
             self._creation_time = _read_creation_time(returned[0])
+            self.may_have_twins = self._creation_time is None and _read_property(returned[0], MESSAGE_ID) is None
         self._top_priority = max([self._top_priority, *map(priority_of, returned)])
         awaited = Counter(map(self._fingerprint, failed))
         released = Counter(map(self._fingerprint, unread))
@@ -85,9 +96,11 @@ class AwaitedMessages:
         key = self._fingerprint(message)
         if key not in self._awaited:
             return False
+        # A twin that comes in place of a failed message shows that some of the equal messages have gone for good.
+        is_stale = self._is_twin_of_failed(key, message)
         self._failed.discard(key)
         self._awaited[key] -= 1
-        if not self._awaited[key]:
+        if is_stale or not self._awaited[key]:
             del self._awaited[key]
             self._missing.discard(key)
         return True
@@ -98,7 +111,10 @@ class AwaitedMessages:
         return key in self._awaited and key not in self._missing
 
     def choose(self, buffer: Iterable[bytes]) -> int | None:
-        """Return the index of the message to deliver next, or None if that is not known yet."""
+        """Return the index of the message to deliver next, or None if that is not known yet.
+
+        This follows the module's table: `_is_rightly_first` has rows 1 and 2, and `_choose_among` has rows 4 to 8.
+        """
         ahead: list[bytes] = []
         for message in buffer:
             if self._is_in_order(message):
@@ -137,18 +153,20 @@ class AwaitedMessages:
                 return index
             if key not in self._failed and self._is_older(message, _read_creation_time(returned)):
                 return index
+        return 0 if self._is_twin_of_failed(key, returned) else len(ahead)
+
+    def _is_twin_of_failed(self, key: int, message: bytes) -> bool:
         # Only a small message is certain to have a delivery count.
-        is_counted = len(returned) < EXCERPT_BYTES and not self._ignores_bodies
-        if key in self._failed and is_counted and not _has_failed(returned):
-            return 0
-        return len(ahead)
+        is_counted = len(message) < EXCERPT_BYTES and not self._ignores_bodies
+        return key in self._failed and is_counted and not _has_failed(message)
 
     def _precedes(self, key: int, other: int) -> bool:
         return other in self._awaited and next(each for each in self._awaited if each in (key, other)) == key
 
     def _fingerprint(self, message: bytes) -> int:
         """Hash the part of a message that a redelivery leaves unchanged."""
-        message, start = excerpt(message), 0
+        message = excerpt(message)
+        start = 0
         try:
             start = bare_offset(message)
             if self._ignores_bodies:
@@ -176,9 +194,13 @@ def _has_failed(message: bytes) -> bool:
         return False
 
 
-def _read_creation_time(message: bytes) -> int | None:
+def _read_property(message: bytes, index: int) -> object:
     try:
-        (created,) = peek_properties(message, CREATION_TIME)
+        return peek_properties(message, index)[0]
     except DecodeError:
         return None
+
+
+def _read_creation_time(message: bytes) -> int | None:
+    created = _read_property(message, CREATION_TIME)
     return created if isinstance(created, int) and created > 0 else None

@@ -4,11 +4,12 @@ Such a consumer releases the other messages that it fetches, and a queue's `rede
 tells of that setting, so the consumer tests for it: at a recover, it fetches one message at once.
 
     That fetch brings    The consumer looks ahead                         It tests again
-    a returned message   always, since the queue has no delay             never
+    a returned message   yes, since the queue has no delay                no
     nothing              not until the next return, since all are away    at the next recover
     another message      not until a returned message has come by itself  after that
 
-A look ahead that ends without a returned message counts as the last row.
+A look ahead that ends without a returned message counts as the last row, even after the first. Otherwise the consumer
+would go on searching for messages that its competitors have taken.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ class DelayEvidence:
     """What the consumers of one session have seen of a redelivery delay."""
 
     def __init__(self) -> None:
-        self._undelayed: set[ClientConsumer] = set()
+        self._undelayed: dict[ClientConsumer, bool] = {}
+        """The consumers of the first row, and whether each has since delivered a returned message."""
         self._found_empty: set[ClientConsumer] = set()
         self._missed: dict[ClientConsumer, int | None] = {}
         """The consumers of the last row, each with the delivery that it has kept instead of a returned one, if any."""
@@ -30,8 +32,9 @@ class DelayEvidence:
     def must_test(self, consumer: ClientConsumer) -> bool:
         return not (consumer.prefetch or consumer.closing or consumer in self._undelayed or consumer in self._missed)
 
-    def may_delay(self, consumer: ClientConsumer) -> bool:
-        return consumer not in self._undelayed
+    def allows_long_search(self, consumer: ClientConsumer) -> bool:
+        """Return whether the consumer's returned messages come back: neither a delay nor a competitor takes them."""
+        return self._undelayed.get(consumer, False)
 
     def allows_look_ahead(self, consumer: ClientConsumer, max_stranded: int) -> bool:
         if consumer in self._found_empty:
@@ -45,7 +48,7 @@ class DelayEvidence:
     def on_tested(self, consumer: ClientConsumer, has_come_back: bool) -> None:
         """Record the result of a fetch that has directly followed a return. Its messages are still in the buffer."""
         if has_come_back:
-            self._undelayed.add(consumer)
+            self._undelayed.setdefault(consumer, False)
             self._missed.pop(consumer, None)
         elif consumer.buffer:
             self.on_missed(consumer)
@@ -53,15 +56,17 @@ class DelayEvidence:
             self._found_empty.add(consumer)
 
     def on_missed(self, consumer: ClientConsumer, kept_id: int | None = None) -> None:
-        if consumer not in self._undelayed:
-            self._missed[consumer] = kept_id
+        self._undelayed.pop(consumer, None)
+        self._missed[consumer] = kept_id
 
     def on_redelivered(self, consumer: ClientConsumer, delivery_id: int) -> None:
+        if consumer in self._undelayed:
+            self._undelayed[consumer] = True
         # The kept delivery is awaited too, but has never been back to the broker.
         if self._missed.get(consumer) != delivery_id:
             self._missed.pop(consumer, None)
 
     def forget(self, consumer: ClientConsumer) -> None:
-        self._undelayed.discard(consumer)
+        self._undelayed.pop(consumer, None)
         self._found_empty.discard(consumer)
         self._missed.pop(consumer, None)

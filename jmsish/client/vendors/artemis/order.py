@@ -20,13 +20,8 @@ from jmsish.client.redelivery import OrderKeeper
 from jmsish.client.session import ClientSession
 from jmsish.client.vendors.artemis.awaited import EXCERPT_BYTES, AwaitedMessages, excerpt
 from jmsish.client.vendors.artemis.delay import DelayEvidence
-from jmsish.client.vendors.artemis.peek import Deadlines
-from jmsish.client.vendors.artemis.stranding import (
-    IdleConsumers,
-    fetch_until,
-    max_stranded,
-    withhold_credit,
-)
+from jmsish.client.vendors.artemis.peek import Deadlines, peek_first
+from jmsish.client.vendors.artemis.stranding import IdleConsumers, fetch_until, max_stranded, withhold_credit
 from jmsish.engine.delivery import Delivery
 from jmsish.engine.link import EmptyDrain
 from jmsish.errors import JMSError, OperationTimeoutError
@@ -35,6 +30,8 @@ LARGE_MESSAGE_BYTES = 102_400
 """The default of the acceptor's `amqpMinLargeMessageSize`. A larger message has no delivery count."""
 _UNCOUNTED_BYTES = LARGE_MESSAGE_BYTES * 7 // 8
 """The same with a margin, because the broker measures a message as it was sent, and can deliver it with less."""
+_MAX_PROOF_BYTES = 1 << 20
+"""The largest unread message that is downloaded again for another consumer's sake: under a second at 10 Mbit/s."""
 
 # These two only bound the memory, and are chosen freely.
 _MAX_SOURCES = 8
@@ -94,7 +91,8 @@ class ArtemisOrder(OrderKeeper):
         rolled_back, self._rolled_back = self._rolled_back, []
         if self._session.closed:
             return
-        self.is_active, self._has_recovered = True, bool(failed)
+        self.is_active = True
+        self._has_recovered = bool(failed)
         self._delay.on_returned(consumers)
         received = rolled_back + [(each.link.context, each.payload) for each in failed]
         owners: dict[Hashable, set[ClientConsumer]] = {}
@@ -106,17 +104,18 @@ class ArtemisOrder(OrderKeeper):
             if awaited is None:
                 awaited = AwaitedMessages(self._session.connection.options.stream_threshold is not None)
             own_received = [payload for owner, payload in received if owner in group]
-            own_unread = [each.payload for each in unread if each.link.context in group]
-            awaited.add(own_received, own_unread, max(map(max_stranded, group)))
+            own_unread = [each for each in unread if each.link.context in group]
+            awaited.add(own_received, [each.payload for each in own_unread], max(map(max_stranded, group)))
+            if own_received or own_unread:
+                awaited.proof_bytes = 0 if own_received else own_unread[0].size
             awaited.has_outcomes |= bool(own_unread or failed)
             awaited.selectors.update(owner.selector for owner in group)
             # A rollback ends direct delivery, so only a stranded message could overtake it.
             if awaited and (awaited.has_outcomes or awaited.max_stranded):
                 self._awaited[source] = awaited
-        if len(self._awaited) > _MAX_SOURCES:
-            for source in list(self._awaited)[:-_MAX_SOURCES]:
-                if not self._session.consumers_of([source]):
-                    del self._awaited[source]
+        for source in list(self._awaited)[:-_MAX_SOURCES]:
+            if not self._session.consumers_of([source]):
+                del self._awaited[source]
 
     def on_put_back(self, consumer: ClientConsumer, delivery: Delivery) -> None:
         if awaited := self._awaited.get(consumer.source_key):
@@ -148,18 +147,19 @@ class ArtemisOrder(OrderKeeper):
         for _ in range(_MAX_PASSES):
             if consumer.link is not link or not (link.drained_credit or must_fetch):
                 return
-            must_fetch, has_returned = False, consumer.source_key in self._awaited
-            # If nothing was returned, the first arrival goes back to serve as the next pass's proof.
-            limit = max(link.drained_credit, 1) if has_returned else 1
+            must_fetch = False
             empty_drain = link.empty_drain
             try:
-                yield from fetch_until(consumer, has_proof, limit, lambda: deadline)
-                if has_returned and not consumer.prefetch:
+                yield from fetch_until(consumer, has_proof, max(link.drained_credit, 1), lambda: deadline)
+                if not consumer.prefetch:
                     self._delay.on_tested(consumer, has_proof())
                 if not buffer:
                     return
                 if link.empty_drain == empty_drain and has_proof():
                     link.forget_empty_drain()
+                elif any(each.size > _UNCOUNTED_BYTES for each in buffer) and has_proof():
+                    # The rest of a large message needs spare credit, so every further pass would end like this one.
+                    return
             finally:
                 if buffer:
                     self._session.deliveries.return_to_broker([consumer])
@@ -171,34 +171,45 @@ class ArtemisOrder(OrderKeeper):
 
             The consumer                          Freed  Because
             is a browser, or has lost its link    no     nothing is stranded
-            closes, with no new drain or return   no     a fetch would take a good message from a backlog
+            awaits no returned message            no     no proof can come, and a fetch could take a good message
             is already watched as idle            no     `IdleConsumers` decides when to fetch
+            closes or has a sibling; large proof  no     the download could outlast the call's timeout
             closes, and no other has its queue    no     its messages end with its subscription
             closes, and detaches at once          no     the detach requeues the stranded messages in order
             closes, and stays attached            yes    it gets no more credit
             follows a closed one in this requeue  yes    it can hold an older message than that one has just returned
             has a sibling                         yes    it gets credit only on demand
             streams bodies                        yes    it cannot look past a streamed message
+            can browse for its rolled-back ones   no     a last-value queue would delete the released proof
             has no prefetch                       yes    it may not keep what a look ahead fetches
             is any other                          no     its next credit follows at once
         """
         if consumer.browsing or consumer.link_replaced or consumer.link is None:
             return False
-        is_drain_old = consumer.closing and not consumer.drain.is_requested and consumer.source_key not in self._awaited
-        if is_drain_old or self._idle.is_idle(consumer):
+        awaited = self._awaited.get(consumer.source_key)
+        if awaited is None or self._idle.is_idle(consumer):
+            return False
+        has_sibling = self._session.has_sibling(consumer)
+        if (consumer.closing or has_sibling) and awaited.proof_bytes > _MAX_PROOF_BYTES:
             return False
         if consumer.closing:
             has_private_queue = consumer.source_key is consumer
             return not has_private_queue and bool(consumer.unsettled or consumer.in_transaction)
         if any(each.closed and each.source_key == consumer.source_key for each in requeued):
             return True
-        return not consumer.prefetch or self._session.has_sibling(consumer) or bool(consumer.link.stream_threshold)
+        if has_sibling or consumer.link.stream_threshold:
+            return True
+        return not consumer.prefetch and not _can_browse_instead(consumer, awaited)
 
     def limits_prefetch(self, consumer: ClientConsumer) -> bool:
         return bool(self._idle.watched and not consumer.delivered_count and self._idle.list_closed(consumer))
 
     def on_link_ended(self, consumer: ClientConsumer) -> None:
         self._delay.forget(consumer)
+        # Without a consumer, the session would miss a purge, and take new messages for the returned ones.
+        awaited = self._awaited.get(consumer.source_key)
+        if awaited and awaited.may_have_twins and not self._session.consumers_of([consumer.source_key]):
+            del self._awaited[consumer.source_key]
         if self._idle.watched.pop(consumer, None) is not None:
             self._session.connection.needs_credit.update(self._session.consumers_of([consumer.source_key]))
 
@@ -208,8 +219,6 @@ class ArtemisOrder(OrderKeeper):
         self.is_active = bool(self._awaited or self._idle.watched)
         if not self.is_active or consumer.browsing:
             return True
-        if not self._idle.watched:
-            return self._admit_in_order(consumer)
         if not self._admit_in_order(consumer):
             return False
         self._idle.on_admitted(consumer)
@@ -233,7 +242,12 @@ class ArtemisOrder(OrderKeeper):
 
     def find_next(self, consumer: ClientConsumer, at_most: float | None) -> Procedure[None]:
         deadlines = partial(self._session.connection.request_deadline, at_most)
-        if (awaited := self._awaited.get(consumer.source_key)) is not None:
+        if (awaited := self._awaited.get(consumer.source_key)) and _can_browse_instead(consumer, awaited):
+            first = yield from peek_first(consumer, deadlines)
+            if first is not None and awaited.choose(first) is None:
+                self._awaited.pop(consumer.source_key, None)
+        # The consumer may have closed, or lost its link, during the browse.
+        if (awaited := self._awaited.get(consumer.source_key)) and consumer.buffer:
             yield from self._look_ahead(consumer, awaited, deadlines)
 
     def _look_ahead(self, consumer: ClientConsumer, awaited: AwaitedMessages, deadlines: Deadlines) -> Procedure[None]:
@@ -253,7 +267,7 @@ class ArtemisOrder(OrderKeeper):
             return consumer.closing or not buffer or not buffer[-1].complete or _move_next_to_front(consumer, awaited)
 
         requested = len(buffer) + link.credit
-        limit = _search_limit(consumer, awaited, may_delay=self._delay.may_delay(consumer))
+        limit = _search_limit(consumer, awaited, is_long=self._delay.allows_long_search(consumer))
         with withhold_credit(consumer):
             try:
                 yield from fetch_until(consumer, is_found, limit, deadlines)
@@ -295,12 +309,23 @@ class ArtemisOrder(OrderKeeper):
             consumer.replenish()
 
 
-def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages, *, may_delay: bool = False) -> int:
+def _can_browse_instead(consumer: ClientConsumer, awaited: AwaitedMessages) -> bool:
+    """Return whether a browser can spare a consumer without prefetch a search, and so the release of what it fetches.
+
+    After a rollback alone, only the one message that an empty poll has stranded can come first. The rolled-back
+    messages are then at the head of the queue, unless they have gone.
+    """
+    queue = consumer.destination
+    is_browsable = not queue.is_topic and queue not in consumer.session.connection.unbrowsable
+    return is_browsable and not consumer.prefetch and not awaited.has_outcomes and awaited.max_stranded == 1
+
+
+def _search_limit(consumer: ClientConsumer, awaited: AwaitedMessages, *, is_long: bool = True) -> int:
     """Return the number of arrivals among which an awaited message must be, if the queue has one."""
     if consumer.prefetch:
         direct = min(_MIN_DIRECT + consumer.prefetch, _MAX_DIRECT)
     else:  # The other arrivals are released, and a redelivery delay would apply to each.
-        direct = _MIN_DIRECT if may_delay else _DIRECT_WITHOUT_PREFETCH
+        direct = _DIRECT_WITHOUT_PREFETCH if is_long else _MIN_DIRECT
     return awaited.max_stranded + direct + 1
 
 

@@ -1,4 +1,4 @@
-"""Finds out whether an Artemis queue has a message for an idle consumer, without using that consumer's link.
+"""Finds the next message that an Artemis queue has for a consumer, without using that consumer's link.
 
 Another consumer's drain cannot show that, because a non-destructive queue keeps every message for every consumer. A
 fetch and a release would put a second copy into such a queue.
@@ -19,20 +19,20 @@ Deadlines = Callable[[], float | None]
 """Returns the deadline for the next response of the broker."""
 
 
-def is_queue_empty(consumer: ClientConsumer, deadlines: Deadlines) -> Procedure[bool]:
-    """Return whether a new consumer like this one would find no message. After any failure, return False."""
+def peek_first(consumer: ClientConsumer, deadlines: Deadlines) -> Procedure[list[bytes] | None]:
+    """Return a list with the first message, if any, that a new consumer like this would get. None means a failure."""
     connection, queue = consumer.session.connection, consumer.destination
     if consumer.link is None or not consumer.session.is_active or queue in connection.unbrowsable:
-        return False
+        return None
     peek = _Peek(consumer)
     try:
-        return (yield from peek.finds_nothing(deadlines))
+        return (yield from peek.fetch_first(deadlines))
     except JMSError as error:
         if isinstance(error, JMSSecurityError) and peek.browsing:
             connection.unbrowsable.add(queue)
-            text = "a message on %s can stay with a session's idle or closed consumer: grant the permission 'browse'"
+            text = "a message on %s can come out of turn, or stay with an idle consumer: grant the permission 'browse'"
             connection.warn_once(text, queue)
-        return False
+        return None
     finally:
         peek.abandon()
 
@@ -46,14 +46,14 @@ class _Peek(ClientConsumer):
         )
         self.browsing = model.subscription is None
 
-    def finds_nothing(self, deadlines: Deadlines) -> Procedure[bool]:
+    def fetch_first(self, deadlines: Deadlines) -> Procedure[list[bytes] | None]:
         self.request_link()
         yield self.attached, deadlines()
         if (link := self.link) is None:
-            return False
+            return None
         self.drain.precedes_requeue = True  # This discards a body that would be streamed.
         yield from self.drain.wait(self.drain.start(link, credit=1), deadlines())
-        return self.link is link and not self.buffer
+        return [each.payload for each in self.buffer] if self.link is link else None
 
     def fail_and_report(self, error: JMSError) -> None:
         self.fail(error)

@@ -18,7 +18,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.held import read_group
 from jmsish.client.operations import Procedure
 from jmsish.client.session import ClientSession
-from jmsish.client.vendors.artemis.peek import Deadlines, is_queue_empty
+from jmsish.client.vendors.artemis.peek import Deadlines, peek_first
 from jmsish.engine.link import EmptyDrain
 from jmsish.errors import JMSError
 
@@ -160,7 +160,7 @@ class IdleConsumers:
         if not self.list_due(reader, is_poll=True) or (yield from reader.fetch(deadlines())):
             return
         reader.grant_once()
-        is_empty = yield from is_queue_empty(reader, deadlines)
+        is_empty = (yield from peek_first(reader, deadlines)) == []
         for consumer in self.list_due(reader, is_poll=True):
             if reader.buffer or reader.closing:
                 return
