@@ -1,0 +1,190 @@
+"""Session programs whose own code fails, on each broker's default queues and on its emulation."""
+
+import time
+import uuid
+
+import pytest
+
+import jmsish
+from jmsish.client import listener_backoff
+from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, fill, on_brokers, slow
+from tests.support.failing_sessions import PROGRAMS, Broker, Program, Run, check_accounts
+from tests.support.jms.api import AioApi, SyncApi
+from tests.support.jms.steps import MODES
+
+DEFAULTS = {
+    "artemis": (10, "DLQ"),
+    "classic-defaults": (None, "ActiveMQ.DLQ"),
+    "rabbitmq:quorum": (21, None),
+    "rabbitmq:classic": (None, None),
+}
+"""The delivery limit and the dead-letter queue."""
+SAMPLE = (
+    Program("listener", "auto", "raise"),
+    Program("listener", "transacted", "rollback", 3),
+    Program("loop", "individual", "recover"),
+)
+LISTENERS = (("auto", "raise"), ("client", "recover"), ("transacted", "rollback"))
+
+
+def on_programs(programs, servers=DEFAULTS, sample=SAMPLE):
+    """Run a test with each program that each broker supports. All but the sample are slow."""
+    cells = [
+        pytest.param(name, program, id=f"{name}-{program}", marks=[] if program in sample else pytest.mark.slow)
+        for name in servers
+        for program in programs
+        if not (name in RABBITMQ and program.mode == "transacted")
+    ]
+    return pytest.mark.parametrize(("server", "program"), cells, indirect=["server"])
+
+
+@pytest.fixture(params=["sync", *slow("aio")])
+def api(request):
+    return {"sync": SyncApi, "aio": AioApi}[request.param]("vm")
+
+
+@pytest.fixture
+def real(request, server):
+    return Broker(server.url, server.create_queue, *DEFAULTS[request.node.callspec.params["server"]])
+
+
+@pytest.fixture
+def emulated(server, real):
+    def create_queue():
+        name = f"plain.{uuid.uuid4().hex}"
+        if server.name != "rabbitmq":
+            return name
+        if server.queue_type == "quorum":
+            broker.declare_queue(name)  # A template would switch the delivery limit off.
+        else:
+            with jmsish.JMSTemplate(broker.url) as jms:
+                jms.declare_queue(name, arguments={"x-queue-type": "classic"})
+        return name
+
+    with jmsish.EmbeddedBroker(profile=server.profile) as broker:
+        yield real._replace(url=broker.url, create_queue=create_queue)
+
+
+@on_programs(PROGRAMS)
+async def test_every_message_is_accounted_for(api, real, emulated, program, caplog, monkeypatch):
+    monkeypatch.setattr(listener_backoff, "_MAX_DELAY", listener_backoff._FIRST_DELAY)
+    assert await check_accounts(api, real, program, caplog) == await check_accounts(api, emulated, program, caplog)
+
+
+@on_programs(
+    [Program("listener", *each, sessions) for each in LISTENERS for sessions in (1, 3)],
+    servers=["artemis", "rabbitmq:quorum"],
+    sample=(),
+)
+async def test_outage_of_five_seconds_leaves_the_backlog(api, server, real, program):
+    names = [f"m{number}" for number in range(100)]
+    run = Run(api, real, program, names, lambda name: True)
+    await run.start()
+    end = time.monotonic() + 5
+    while time.monotonic() < end:  # The outage.
+        await api.pause()
+    await run.stop()
+    queued = run.take_queued()
+    dead = run.take_dead(len(names) - len(queued))
+    print(f"{len(run.failed)} attempts, {len(names) - len(queued)} left the queue")
+    assert sorted(queued + dead) == sorted(names)
+    assert len(dead) <= 5
+
+
+@on_programs([Program("listener", *each) for each in LISTENERS])
+async def test_bad_message_does_not_stop_another_queue(api, real, emulated, program, monkeypatch):
+    monkeypatch.setattr(listener_backoff, "_FIRST_DELAY", 3600)
+    monkeypatch.setattr(listener_backoff, "_MAX_DELAY", 3600)
+    names = [f"m{number}" for number in range(10)]
+    for broker in (real, emulated):
+        failing = Run(api, broker, program, ["bad"], lambda name: True)
+        healthy = Run(api, broker, program, [], lambda name: False)
+        connection = await listen_in_one_session(api, failing, healthy)
+        await failing.wait_until(lambda run=failing: len(run.failed) >= 4)
+        fill(broker.url, healthy.queue, names)
+        await healthy.wait_until(lambda run=healthy: len(run.handled) == len(names))
+        await connection.close()
+        assert healthy.handled == names
+        assert failing.failed == ["bad"] * 4
+        assert failing.take_queued() == ["bad"]
+
+
+@on_programs([Program("listener", *each) for each in LISTENERS])
+async def test_second_listener_does_not_overtake_the_failed_message(api, real, emulated, program):
+    async def check(broker):
+        names = [f"m{number}" for number in range(10)]
+        run = Run(api, broker, program, names, lambda name: name == "m2" and len(run.failed) < 7)
+        connection = await listen_in_one_session(api, run, run)
+        await run.wait_until(lambda: len(run.handled) == len(names))
+        await connection.close()
+        assert run.handled == names
+
+    await check(real)
+    await check(emulated)
+
+
+async def listen_in_one_session(api, first, second):
+    connection = await api.connect(first.broker.url, start=False)
+    session = await connection.create_session(**MODES[first.program.mode])
+    await first.listen(session)
+    await second.listen(session)
+    await connection.start()
+    return connection
+
+
+@on_brokers("artemis")
+async def test_large_message_without_a_delivery_count_is_delayed(api, real, caplog):
+    program = Program("listener", "transacted", "rollback")
+    run = Run(api, real, program, ["large"], lambda name: len(run.failed) < 5, padding=200_000)
+    await run.start()
+    await run.wait_until(lambda: run.handled)
+    await run.stop()
+    assert "delaying further retries" in caplog.text
+
+
+@on_brokers(*RABBITMQ)
+class TestMaxRedeliveriesInASharedUrl:
+    @pytest.fixture(autouse=True)
+    def dead_letter(self, server):
+        self.server = server
+        self.url = f"{server.url}?jms.redeliveryPolicy.maxRedeliveries=2"
+        self.dead = server.create_queue().name
+        self.work = self.create_queue(self.dead)
+        fill(self.url, self.work, ["order"])
+        self.fail_until_refused(self.work)
+
+    def create_queue(self, dead, **options):
+        name = f"work.{uuid.uuid4().hex}"
+        self.server.declare_queue(name, dead_letter_exchange="", dead_letter_routing_key=dead, **options)
+        return name
+
+    def fail_until_refused(self, queue):
+        with jmsish.connect(self.url) as connection:
+            session = connection.create_session(**MODES["client"])
+            consumer = session.create_consumer(queue)
+            for _ in range(3):
+                assert consumer.receive(TIMEOUT).body == "order"
+                session.recover()
+            assert consumer.receive_no_wait() is None
+
+    def test_dead_letter_can_be_read_repeatedly(self):
+        for _ in range(5):
+            with jmsish.connect(self.url) as connection:
+                consumer = connection.create_session(**MODES["client"]).create_consumer(self.dead)
+                assert consumer.receive(TIMEOUT).body == "order"
+        assert drain_queue(self.url, self.dead, 1) == ["order"]
+
+    @pytest.mark.parametrize("route", ["back", "elsewhere", "delayed"])
+    def test_replayed_message_stays_limited(self, route):
+        queue = self.create_queue(self.dead) if route == "elsewhere" else self.work
+        target = self.create_queue(queue, message_ttl=1) if route == "delayed" else queue
+        with jmsish.connect(self.url) as connection:
+            session = connection.create_session()
+            session.create_producer(target).send(session.create_consumer(self.dead).receive(TIMEOUT))
+        self.fail_until_refused(queue)
+        assert drain_queue(self.url, self.dead, 1) == ["order"]
+
+    def test_new_message_from_a_waiting_queue_stays_limited(self):
+        fill(self.url, self.create_queue(self.work, message_ttl=1), ["order"])
+        self.fail_until_refused(self.work)
+        assert drain_queue(self.url, self.dead, 2) == ["order", "order"]
