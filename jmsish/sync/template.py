@@ -241,7 +241,7 @@ class JMSTemplate:
             exclusive_consumer: Whether one consumer must get every message, while the others stand by. That keeps the
                 order across processes. RabbitMQ calls it a single active consumer, and Artemis an exclusive queue.
             arguments: Settings under the broker's own names, such as ``x-max-length`` on RabbitMQ,
-                ``last-value-key`` on Artemis, or ``max_messages`` on the bundled broker.
+                ``max-consumers`` on Artemis, or ``max_messages`` on the bundled broker.
             timeout: Seconds for the whole call, including connecting. None uses the template's timeout.
 
         Raises:
