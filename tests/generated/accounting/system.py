@@ -118,6 +118,11 @@ class System:
     def _declare_sink(self):
         if not self.features.full:
             return self.declare("sink")
+        if self._server is None and self._declares and self.features.full == "reject":
+            arguments = {"x-max-length": 12, "x-overflow": "reject-publish"}
+            with jmsish.JMSTemplate(self.url, timeout=TIMEOUT) as template:
+                template.declare_queue(f"{self.prefix}sink", arguments=arguments)
+            return f"{self.prefix}sink"
         if self._server is None:
             return self.declare("sink", **SINK_LIMITS[self.features.full])
         if self._server.name == "artemis":  # its launcher limits an address by its name
