@@ -255,7 +255,7 @@ def test_first_consumer_frees_stranded_messages_for_a_second():
 def strand_without_proof(closes_first=False):
     """Return a second consumer, while message 2 is stranded at the first, which had nothing to release."""
     peer, session, first = start(sent=1)
-    peer.script(drain=[1])
+    peer.script(drain=[1] if closes_first else [0, 1])
     peer.run(first.close() if closes_first else session.commit())
     second = peer.consumer(session)
     assert len(peer.stranded[peer.links[0]]) == 1
@@ -442,9 +442,17 @@ def test_search_is_short_until_a_returned_message_has_been_delivered_again():
     assert receive(peer, consumer, 2) == "2 5"
 
 
-def test_consumer_that_returns_nothing_is_drained_only_once():
+def test_first_consumer_that_returns_nothing_is_still_freed_for_a_second():
     peer, session, _ = start(sent=1)
-    peer.consumer(session)
+    peer.script(drain=[1])
+    second = peer.consumer(session)
+    peer.send()
+    assert receive(peer, second, 2) == "2 3"
+
+
+def test_closing_consumer_that_returns_nothing_is_drained_only_once():
+    peer, _, consumer = start(sent=1)
+    peer.run(consumer.close())
     assert peer.take_log().count("drain") == 1
 
 

@@ -148,10 +148,12 @@ class ArtemisOrder(OrderKeeper):
             if consumer.link is not link or not (link.drained_credit or must_fetch):
                 return
             must_fetch = False
+            # If nothing was returned, the first arrival goes back to serve as the next pass's proof.
+            limit = max(link.drained_credit, 1) if consumer.source_key in self._awaited else 1
             empty_drain = link.empty_drain
             try:
-                yield from fetch_until(consumer, has_proof, max(link.drained_credit, 1), lambda: deadline)
-                if not consumer.prefetch:
+                yield from fetch_until(consumer, has_proof, limit, lambda: deadline)
+                if not consumer.prefetch and consumer.source_key in self._awaited:
                     self._delay.on_tested(consumer, has_proof())
                 if not buffer:
                     return
@@ -171,8 +173,9 @@ class ArtemisOrder(OrderKeeper):
 
             The consumer                          Freed  Because
             is a browser, or has lost its link    no     nothing is stranded
-            awaits no returned message            no     no proof can come, and a fetch could take a good message
             is already watched as idle            no     `IdleConsumers` decides when to fetch
+            awaits nothing; a sibling is opening  yes    the drain of a whole prefetch often strands a message
+            awaits nothing                        no     no proof can come, and a fetch could take a good message
             closes or has a sibling; large proof  no     the download could outlast the call's timeout
             closes, and no other has its queue    no     its messages end with its subscription
             closes, and detaches at once          no     the detach requeues the stranded messages in order
@@ -184,11 +187,10 @@ class ArtemisOrder(OrderKeeper):
             has no prefetch                       yes    it may not keep what a look ahead fetches
             is any other                          no     its next credit follows at once
         """
-        if consumer.browsing or consumer.link_replaced or consumer.link is None:
+        if consumer.browsing or consumer.link_replaced or consumer.link is None or self._idle.is_idle(consumer):
             return False
-        awaited = self._awaited.get(consumer.source_key)
-        if awaited is None or self._idle.is_idle(consumer):
-            return False
+        if (awaited := self._awaited.get(consumer.source_key)) is None:
+            return any(each.link is None for each in self._session.siblings(consumer))
         has_sibling = self._session.has_sibling(consumer)
         if (consumer.closing or has_sibling) and awaited.proof_bytes > _MAX_PROOF_BYTES:
             return False
