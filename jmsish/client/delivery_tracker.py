@@ -314,6 +314,7 @@ class DeliveryTracker:
         ):
             settled = [self.delivered.pop(delivery.id)]
         else:
+            self.session.has_ignored_acknowledge = bool(self.session.enlisted_consumers)
             return
         backoff = self.session.backoff
         for pending in settled:

@@ -55,6 +55,10 @@ _IGNORED_ACK_TYPE = (
     "JMS_AMQP_ACK_TYPE has no effect in %s mode, so the message is consumed like any other: "
     "the property works only in INDIVIDUAL or CLIENT mode"
 )
+_IGNORED_ACKNOWLEDGE = (
+    "a session closed with uncommitted receives, which will be redelivered: "
+    "acknowledge() has no effect in a transacted session, so call commit() after handling a message"
+)
 _IGNORED_RECOVER = (
     "recover() cannot bring back a message that %s mode has already acknowledged: "
     "use INDIVIDUAL or CLIENT mode, or a transacted session with rollback()"
@@ -78,6 +82,8 @@ class ClientSession:
         """Whether the broker has closed the connection, most probably because of `largest_send`."""
         self.has_received = False
         """Whether the application has received a message since the last `recover`."""
+        self.has_ignored_acknowledge = False
+        """Whether the application has called `acknowledge` in the open transaction, perhaps instead of `commit`."""
         self._given_warnings: set[str] = set()
         self.ends_with_connection = False
         """A failover does not restore the session, because its owner replaces it."""
@@ -681,6 +687,7 @@ class ClientSession:
         yield from self.requeue(consumers, self.connection.request_deadline(), self.deliveries.take_unacknowledged())
 
     def _end_transaction(self, is_rolled_back: bool = False) -> None:
+        self.has_ignored_acknowledge = False
         self.end_streamed_body()
         if self.deliveries.order is not None:
             self.deliveries.order.on_transaction_ended(is_rolled_back)
@@ -840,6 +847,8 @@ class ClientSession:
         self.closed = True
         if self.controller is not None and self.controller.sent:
             _log.warning("a session closed with %d uncommitted send(s), which are rolled back", self.controller.sent)
+        if self.has_ignored_acknowledge:
+            _log.warning(_IGNORED_ACKNOWLEDGE)
         if self.failure is not None:
             self.connection.sessions.pop(self, None)
             return

@@ -46,3 +46,14 @@ async def test_ack_type_warns_once_where_it_is_ignored(api, mode, caplog):
         message.set_int_property("JMS_AMQP_ACK_TYPE", 2)
     expected = 0 if mode in ("client", "individual") else 1
     assert caplog.text.count(f"JMS_AMQP_ACK_TYPE has no effect in {mode.upper()} mode") == expected
+
+
+@pytest.mark.parametrize("calls", ["", "acknowledge", "acknowledge commit", "commit acknowledge"])
+async def test_close_warns_if_an_acknowledge_stood_in_for_the_commit(api, calls, caplog):
+    env = await create_env(api, "transacted", "m1")
+    (message,) = await expect(await env.consumer(), "m1")
+    for call in calls.split():
+        await (env.session.commit() if call == "commit" else message.acknowledge())
+    await env.session.close()
+    assert ("acknowledge() has no effect" in caplog.text) == (calls == "acknowledge")
+    await env.queue.assert_depth(0 if "commit" in calls else 1)
