@@ -40,8 +40,9 @@ def find_dead_letter_queue(nodes: NodeRegistry, topic: Topic, payload: bytes, se
     if not own:
         return None
     reached = _find_targets(exchange, topic.key, payload, sender)
-    # These would take the letter for another event.
-    bystanders = set(filter(nodes.subscriptions.of, _find_targets(exchange, source_key, payload, sender)))
+    # These would take the letter for another event. One with a selector may have asked for just such letters.
+    subscriptions = map(nodes.subscriptions.of, _find_targets(exchange, source_key, payload, sender))
+    bystanders = {each.queue for each in subscriptions if each is not None and each.selects is None}
     if reached - bystanders and not reached & own:
         return None
     name = f"{exchange.name}/{topic.key}"

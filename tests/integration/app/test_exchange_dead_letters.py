@@ -80,6 +80,15 @@ def test_subscriber_gets_either_the_letters_or_the_events(broker, pattern, depth
     assert read_depths(broker) == depths
 
 
+def test_subscriber_that_selects_the_letters_gets_them(broker):
+    with jmsish.connect(broker.url) as connection:
+        selector = "jmsish_original_destination IS NOT NULL"
+        consumer = connection.create_session().create_consumer(jmsish.Topic("amq.topic/#"), selector=selector)
+        fail_two(broker, jmsish.Topic("amq.topic/error"))
+        assert [message.body for message in iter(consumer.receive_no_wait, None)] == ["a", "b"]
+    assert read_depths(broker) == {}
+
+
 def test_same_key_is_an_ordinary_one_for_other_messages(broker):
     with jmsish.connect(broker.url) as connection:
         session = connection.create_session()
