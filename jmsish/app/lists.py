@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from itertools import takewhile
 from typing import NamedTuple
 
 from jmsish.app.history import FIRST_DELIVERY
@@ -37,6 +38,11 @@ _MAX_REPEATS = 3
 def may_join_list(job: Job) -> bool:
     """Return whether a message may share a call. A redelivery may be the one that has crashed a process."""
     return job.history is FIRST_DELIVERY
+
+
+def list_next_calls(failed: list[Job]) -> list[Job]:
+    """Return the failed messages that may be tried now. A paused one waits for those ahead, and holds up the rest."""
+    return list(takewhile(lambda job: not job.is_paused, failed)) or failed[:1]
 
 
 def is_pausing(job: Job) -> bool:

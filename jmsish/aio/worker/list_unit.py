@@ -10,7 +10,7 @@ from jmsish.aio.worker.receiver import Abandoned
 from jmsish.aio.worker.unit import Unit
 from jmsish.app.dead_letters import read_retry
 from jmsish.app.job import Job
-from jmsish.app.lists import ListPlan, Part, is_pausing, may_join_list
+from jmsish.app.lists import ListPlan, Part, is_pausing, list_next_calls, may_join_list
 from jmsish.app.uncounted import UncountedMessages
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
@@ -315,7 +315,8 @@ class ListUnit(Unit):
         due_at = {job: now + (job.backoff or 0) for job in jobs}
         while due_at:
             # Dead letters and delayed copies go first, so that neither an outage nor a stop holds them up.
-            job = min(due_at, key=lambda each: (each.needs_handler, due_at[each]))
+            ready = [each for each in due_at if not each.needs_handler]
+            job = min(ready or list_next_calls([each for each in jobs if each in due_at]), key=due_at.__getitem__)
             remaining = due_at.pop(job) - self._now()
             if job.backoff is not None:
                 job.backoff = max(remaining, 0)
@@ -328,10 +329,11 @@ class ListUnit(Unit):
                 due_at[job] = self._now() + (job.backoff or 0)
 
     async def _take_turn(self, job: Job) -> None:
-        """Make one try at a message, and stay with it while it is paused, so that only one message probes an outage."""
+        """Make one try at a message, or stay with a paused one, so that only one message probes an outage."""
+        if not job.is_paused:
+            await self._try_alone(job)
+            return
         # The wait for its turn does not count toward the message's ``max_pause``.
-        if job.is_paused:
-            job.progress.paused_at = self._now()
-        await self._try_alone(job)
+        job.progress.paused_at = self._now()
         while job.is_paused and job in self._jobs:
             await self._try_alone(job)

@@ -221,6 +221,17 @@ class TestFailInAnOutage:
         assert spell(service.calls[1:]) == calls
         assert service.dead == ["a"]
 
+    def test_paused_message_does_not_hold_up_the_retries_ahead_of_it(self, service):
+        def call_api(bodies, context):
+            report("c", jmsish.DependencyDown)(bodies, context)
+            if service.now < 2:
+                report("ab", KeyError)(bodies, context)
+
+        service.send("abc")
+        service.start(call_api, max_backoff=1)
+        service.advance(2)
+        assert spell(service.calls) == "abc a b a b c"
+
     def test_max_pause_of_zero_costs_only_the_reported_messages(self, service):
         service.send("abcd")
         service.start(report("bd", jmsish.DependencyDown), max_pause=0)
