@@ -342,6 +342,12 @@ def test_message_that_the_queue_would_soon_delete_does_not_wait_for_its_group(ap
         producer, annotations = connection.create_session().create_producer("in"), {RETURNS: MAX_RETURNS}
         payload = encode_message(annotations=annotations, properties=[*[None] * 10, "a"], body=(AMQP_VALUE, "a2"))
         producer.send(message_from(ReceivedMessage(payload)))
+        # The count is ignored on a first delivery, so return both messages once.
+        consumer = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT).create_consumer("in")
+        consumer.receive(TIMEOUT)
+        last = consumer.receive(TIMEOUT)
+        last.properties["JMS_AMQP_ACK_TYPE"] = 3
+        last.acknowledge()
     run_until(worker, paused=1, dead_lettered=1)
     assert take_bodies(rabbitmq.url, "in.dead") == ["a2"]
 
