@@ -308,20 +308,16 @@ class DeliveryTracker:
         mode = self.session.mode
         outcome = _ACK_TYPE_OUTCOMES[(ack_type or 1) - 1]
         if mode is AcknowledgeMode.CLIENT:
-            settled = self.take_unacknowledged()
+            delivered, self.delivered = self.delivered, {}
+            for pending in delivered.values():
+                self.settle(pending, outcome)
         elif (
             mode is AcknowledgeMode.INDIVIDUAL and delivery is not None and self.delivered.get(delivery.id) is delivery
         ):
-            settled = [self.delivered.pop(delivery.id)]
-        else:
-            self.session.has_ignored_acknowledge = bool(self.session.enlisted_consumers)
-            return
-        backoff = self.session.backoff
-        for pending in settled:
-            # Another thread may be settling an earlier message than that of the running listener.
-            if outcome is MODIFIED_FAILED and pending.payload is backoff.payload:
-                backoff.on_redelivery()
-            self.settle(pending, outcome)
+            del self.delivered[delivery.id]
+            self.settle(delivery, outcome)
+        elif self.session.enlisted_consumers:
+            self.session.has_ignored_acknowledge = True
 
     def listener_returned(self) -> None:
         """Acknowledge the listener's message in the automatic modes, unless the listener recovered the session."""

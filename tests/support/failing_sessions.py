@@ -214,7 +214,7 @@ def check_warnings(program, log):
     ):
         assert log.count(text) in (range(1, program.sessions + 1) if is_ignored else [0])
     is_delayed = "delaying further retries" in log
-    if program.style == "loop" or not program.redelivers:
+    if program.style == "loop" or program.failure in ACK_TYPES or not program.redelivers:
         assert not is_delayed
     elif program.sessions == 1:
         assert is_delayed
