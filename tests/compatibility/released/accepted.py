@@ -108,7 +108,50 @@ ACCEPTED = (
             "integration/app/test_worker_lists.py", "test_options_that_do_not_suit_lists_are_refused[options11-requeue]"
         ),
     ),
+    *(
+        Difference(
+            "The RabbitMQ emulation takes a length limit and a dead-letter exchange.",
+            release,
+            "DID NOT RAISE",
+            _tests(
+                "integration/app/test_queue_declaration.py",
+                "test_argument_that_cannot_be_honoured_is_refused[rabbitmq-x-max-length-5]",
+                "test_argument_that_cannot_be_honoured_is_refused[rabbitmq-x-dead-letter-exchange-amq.topic]",
+                "test_argument_that_cannot_be_honoured_is_refused[rabbitmq-x-dead-letter-exchange-]",
+            ),
+        )
+        for release in ("1261658", "522405d")
+    ),
     # Corrections
+    Difference(
+        "The window of a move grows with its confirmed sends, so that a failing run returns fewer messages.",
+        "522405d",
+        r"Right contains \d more items",
+        _tests(
+            "integration/cli/test_move_window.py",
+            "test_copies_that_overtake_a_refused_one_are_not_repeated",
+            "test_silent_target_gets_one_window_and_nothing_is_acknowledged",
+        ),
+    ),
+    Difference(
+        "The relay leaves SQLite's statistics alone.",
+        "522405d",
+        "1000000 1",
+        _tests(
+            "integration/contrib/test_volume.py",
+            "TestPlain::test_statistics_that_are_taken_while_the_relay_runs_are_corrected",
+            "test_statistics_of_an_attached_database_are_corrected",
+        ),
+    ),
+    *(
+        Difference(
+            "The RabbitMQ emulation flags a released message as redelivered, as RabbitMQ does.",
+            release,
+            "outcome-released",
+            _tests("integration/embedded/test_profiles.py", "test_emulation_scorecard[rabbitmq]"),
+        )
+        for release in ("3a7bdfc", "efbe165", "c9e7ebd", "6a2b755", "7f1990c", "d6867f7", "1261658", "522405d")
+    ),
     Difference(
         "Emulations follow their brokers more closely.",
         "56a54df",
