@@ -33,6 +33,12 @@ transactional_brokers = on_brokers(*JAVA_BROKERS, "bundled")
 refusing_targets = pytest.mark.parametrize("target", ["full", "forbidden", "missing"])
 
 
+@pytest.fixture(autouse=True)
+def _short_listener_delay(monkeypatch):
+    """A listener would need over a minute for the attempts that take a message past every broker's limit."""
+    monkeypatch.setattr("jmsish.client.listener_backoff._MAX_DELAY", 0.01)
+
+
 @all_brokers
 @refusing_targets
 @pytest.mark.parametrize("worker", WORKERS)
