@@ -161,6 +161,7 @@ ACCEPTED = (
             "test_a_program_for_rabbitmq_hears_early_what_it_cannot_do",
             "test_the_scorecard_of_an_imitation[activemq]",
             "test_the_scorecard_of_an_imitation[ibmmq]",
+            "test_the_scorecard_of_an_imitation[rabbitmq]",
             "test_the_scorecard_of_an_imitation[servicebus]",
         ),
     ),
