@@ -62,6 +62,15 @@ def test_equal_messages_are_each_awaited():
     assert [awaited.remove(without_id("on")) for _ in range(3)] == [True, True, False]
 
 
+@pytest.mark.parametrize(("failed", "unread", "expected"), [(0, 1, 2), (0, 3, 3), (1, 0, 3), (1, 1, 3), (2, 3, 5)])
+def test_second_return_of_equal_messages_counts_each_once(failed, unread, expected):
+    awaited = AwaitedMessages()
+    message = with_delivery_count(without_id("on"), 1)
+    awaited.add([], [message] * 2)
+    awaited.add([message] * failed, [message] * unread)
+    assert sum(awaited.remove(message) for _ in range(10)) == expected
+
+
 @pytest.mark.parametrize("size", [0, 1020, EXCERPT_BYTES - 10, EXCERPT_BYTES, 200_000])
 def test_excerpt_is_recognised_with_another_header(size):
     awaited = AwaitedMessages()

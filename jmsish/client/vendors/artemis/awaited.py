@@ -79,13 +79,16 @@ class AwaitedMessages:
             self._creation_time = _read_creation_time(returned[0])
             self.may_have_twins = self._creation_time is None and _read_property(returned[0], MESSAGE_ID) is None
         self._top_priority = max([self._top_priority, *map(priority_of, returned)])
-        awaited = Counter(map(self._fingerprint, failed))
+        received = Counter(map(self._fingerprint, failed))
         released = Counter(map(self._fingerprint, unread))
-        self._failed.update(awaited)
-        self._missing = self._awaited.keys() - released.keys() - awaited.keys()
-        # A union, because an unread message may have come back from an earlier return.
-        awaited.update(self._awaited | released)
-        self._awaited = awaited
+        self._failed.update(received)
+        earlier = self._awaited
+        self._missing = earlier.keys() - released.keys() - received.keys()
+        # Counter's operators loop in Python, so merge as dictionaries, and correct the few counts that can be wrong.
+        self._awaited = Counter({**received, **earlier, **released})
+        for key in [*received, *(each for each, count in earlier.items() if count > 1)]:
+            # The larger count, because an unread message may have come back from an earlier return.
+            self._awaited[key] = received[key] + max(earlier[key], released[key])
 
     def put_back(self, message: bytes) -> None:
         """Await a message that was taken from the buffer, and is first in it again."""
@@ -182,9 +185,7 @@ class AwaitedMessages:
 
 def excerpt(message: bytes) -> bytes:
     """Return as much of an encoded message as `AwaitedMessages` needs."""
-    if len(message) <= EXCERPT_BYTES:
-        return message
-    return message[: EXCERPT_BYTES - _TAIL_BYTES] + message[-_TAIL_BYTES:]
+    return message if len(message) <= EXCERPT_BYTES else message[: EXCERPT_BYTES - _TAIL_BYTES] + message[-_TAIL_BYTES:]
 
 
 def _has_failed(message: bytes) -> bool:

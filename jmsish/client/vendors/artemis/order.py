@@ -100,8 +100,7 @@ class ArtemisOrder(OrderKeeper):
             if not consumer.browsing:
                 owners.setdefault(consumer.source_key, set()).add(consumer)
         for source, group in owners.items():
-            awaited = self._awaited.pop(source, None)
-            if awaited is None:
+            if (awaited := self._awaited.pop(source, None)) is None:
                 awaited = AwaitedMessages(self._session.connection.options.stream_threshold is not None)
             own_received = [payload for owner, payload in received if owner in group]
             own_unread = [each for each in unread if each.link.context in group]
