@@ -492,10 +492,11 @@ def test_message_that_a_poll_has_stranded_follows_the_rolled_back_one():
     assert receive(peer, consumer, 3) == "1* 2 none"
 
 
-def test_rollback_after_a_poll_keeps_the_order_without_the_permission_to_browse():
+def test_rollback_after_a_poll_keeps_the_order_without_the_permission_to_browse(caplog):
     peer, consumer = roll_back_after_an_empty_poll(stranded=1)
     peer.answer_attach = lambda link: link.refuse(AmqpError("amqp:unauthorized-access", "no BROWSE"))
     assert receive(peer, consumer, 3) == "1* 2 none"
+    assert caplog.messages == []
 
 
 def test_close_during_the_browse_for_a_rolled_back_message_loses_nothing():

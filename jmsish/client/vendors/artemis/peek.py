@@ -30,8 +30,6 @@ def peek_first(consumer: ClientConsumer, deadlines: Deadlines) -> Procedure[list
     except JMSError as error:
         if isinstance(error, JMSSecurityError) and peek.browsing:
             connection.unbrowsable.add(queue)
-            text = "a message on %s can come out of turn, or stay with an idle consumer: grant the permission 'browse'"
-            connection.warn_once(text, queue)
         return None
     finally:
         peek.abandon()
