@@ -61,7 +61,7 @@ class StopSignals:
 
 def request_stop() -> None:
     """Stop whatever a signal would stop now, without making the next signal the second. Safe in any thread."""
-    blocks = _active[:]
+    blocks = list(_active)
     for each in [each for each in blocks if each._stops_first] or blocks:
         each.received = True  # only a flag: the interrupted code may hold any lock
 

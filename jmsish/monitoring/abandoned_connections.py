@@ -119,7 +119,7 @@ def _take_orphans() -> list[_Checkout]:
 
 
 def _on_checkout(driver_connection: object, record: object, connection: object) -> None:
-    for watcher in _watchers.copy():
+    for watcher in list(_watchers):
         watcher.add(connection)
 
 

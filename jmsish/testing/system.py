@@ -230,7 +230,7 @@ class System:
 
     def _is_sender(self, server: ServerConnection) -> bool:
         """Return whether the fault ``duplicate`` applies to a connection."""
-        connections: list[Connection | None] = [relay.connection._connection for relay in self._relays[:]]
+        connections: list[Connection | None] = [relay.connection._connection for relay in list(self._relays)]
         connections += [each for sender in self.senders[:] for each in list_connections(sender)]
         return any(is_other_end(each, self.broker._driver, server) for each in connections)
 
@@ -245,7 +245,7 @@ class System:
             return
         for error in list(self.record.errors)[:1]:
             yield f"the first new error is {summarize_error(error)}"
-        for health in (relay.read_health() for relay in self._relays[:] if not relay.stopping.is_set()):
+        for health in (relay.read_health() for relay in list(self._relays) if not relay.stopping.is_set()):
             if health.problem is not None or not health.active:
                 yield f"a relay is waiting: {health.problem or 'another relay has the lease'}"
         yield from self.consumers.describe_work()
@@ -330,11 +330,11 @@ class System:
 
     def _list_relays(self) -> list[RelayLoop]:
         """Return the relays that can send."""
-        for relay in self._relays[:]:
+        for relay in list(self._relays):
             if relay.stopping.is_set():
                 self._relays.remove(relay)
                 self._take_fatal_error(relay, "a relay")
-        return self._relays[:] if self.broker.is_running else []
+        return list(self._relays) if self.broker.is_running else []
 
     def _are_outboxes_read(self) -> bool:
         """Return False if an outbox has only relays that stand by, and so have not looked at its rows."""
@@ -352,7 +352,7 @@ class System:
         is_running = self.broker.is_running
         readings = [call_on(worker.loop, partial(self._read_worker, worker)) for worker in self._workers[:]]
         # A relay keeps trying rows that are refused, so its connection is never quiet. Its check covers that too.
-        of_relays = [relay.connection._connection for relay in self._relays[:]]
+        of_relays = [relay.connection._connection for relay in list(self._relays)]
         of_loops = [watch.connection() for watch in self.consumers.list_loops()]
         for reference in self._connections.valuerefs():
             if (connection := reference()) is not None and connection not in of_relays:

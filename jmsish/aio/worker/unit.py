@@ -735,7 +735,8 @@ class Unit:
 
     def state(self) -> UnitState:
         """Return a snapshot for the health. Unit 0 also lists the messages that a shared commit has taken over."""
-        return self.reporter.read_state(self._jobs + ([] if self.index else self.subscriber.list_handed_over()))
+        # Before Python 3.12, `+` can crash the interpreter if another thread resizes the list. Unpacking cannot.
+        return self.reporter.read_state([*self._jobs, *([] if self.index else self.subscriber.list_handed_over())])
 
     def read_idle(self) -> Idle | None:
         """Return the unit's wait if only the clock, the broker or another unit can end it, and otherwise None."""
