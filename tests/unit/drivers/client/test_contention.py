@@ -50,7 +50,7 @@ def test_step_that_completes_nothing_examines_no_waiter(driver):
 def test_repeated_timeouts_leave_one_callback(driver):
     future = StepFuture()
     for _ in range(5):
-        driver._wait_for_reader(future, 0.0, 0.0)
+        driver._wait_for_reader(future, 0.0)
     assert len(future._callbacks) == 1
 
 
