@@ -16,6 +16,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.locked_logging import no_logging_under_lock, records_under_lock  # noqa: F401
+from tests.support.repetition import find_repetitions
 from tests.support.rerun_skipped import pytest_addoption, pytest_configure  # noqa: F401
 
 SUPPRESSED = [HealthCheck.too_slow, HealthCheck.data_too_large]
@@ -65,7 +66,9 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Keep each file in one xdist worker, so that module fixtures run once and workers need fewer round trips."""
+    for item in find_repetitions(item for item in items if item.get_closest_marker("slow")):
+        item.add_marker(pytest.mark.repetition)
+    # Keep each file in one xdist worker, so that module fixtures run once and workers need fewer round trips.
     for item in items:
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(item.path.stem))
