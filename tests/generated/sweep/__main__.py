@@ -21,6 +21,9 @@ from tests.generated.sweep.campaign import EMULATED, MODES, RealBroker, Site, de
 from tests.generated.sweep.faults import KINDS, Fault
 from tests.generated.sweep.programs import PROGRAMS
 
+# Each case leaves its queues behind, and a few thousand cases fill the heap of the tests' Artemis.
+CASES_PER_BROKER = 1000
+
 
 def parse_arguments():
     terms = "\n".join(f"{name:9}{meaning}" for name, meaning in (MODES | KINDS).items())
@@ -62,9 +65,12 @@ def main():
         logging.basicConfig(level=logging.INFO, format="%(name)s: %(message)s")
     totals = Counter()
     with ExitStack() as stack:
-        real = start_broker(options.real, stack) if options.real else None
-        brokers = [options.real] if real else options.brokers
+        real, replace_at = None, 0
+        brokers = [options.real] if options.real else options.brokers
         for broker, mode, name in itertools.product(brokers, options.modes, options.names):
+            if options.real and totals["cases"] >= replace_at:
+                stack.close()
+                real, replace_at = start_broker(broker, stack), totals["cases"] + CASES_PER_BROKER
             site = Site(mode, broker, options.engine, real, options.timeout)
             failed = []
             for case in sweep(site, name, **sampling) if options.plan is None else [site.run(name, options.plan)]:
