@@ -15,7 +15,6 @@ a group is handed out only after the reply and the observers of its predecessor.
 from __future__ import annotations
 
 import math
-from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
@@ -65,6 +64,9 @@ class HandOver(Ticket):
         self.job = job
         self.finish = finish
 
+    def on_full(self) -> None:
+        self.done = self.done or Event()
+
 
 _Pending = list[tuple[HandOver, OutgoingMessage, Future[Any]]]
 _Failures = dict[HandOver, tuple[OutgoingMessage, Exception]]
@@ -98,8 +100,6 @@ class SharedTransaction:
         self._producers = CachingSession(receiver.session, min(MAX_CACHED_PRODUCERS * concurrency, _MAX_PRODUCERS))
         self._wakeup = Event()
         self._is_closing = False
-        self._crowded: deque[Event] = deque()
-        """The ``done`` events of the units that wait because too many jobs are uncommitted."""
         self._follow_ups = TaskPool(self._follow_up, concurrency, "jmsish shared commit follow-up")
         self._task = Task(self._run, f"jmsish {dispatcher.default_listener.name} commit")
 
@@ -110,9 +110,6 @@ class SharedTransaction:
         """
         if ticket.is_awaited:
             ticket.done = Event()
-        elif self.queue.is_full:
-            ticket.done = Event()
-            self._crowded.append(ticket.done)
         is_added = self.queue.add(ticket)
         if not self._wakeup.is_set():
             self._wakeup.set()
@@ -337,13 +334,10 @@ class SharedTransaction:
 
     def _release(self, tickets: Sequence[HandOver]) -> None:
         """Remove tickets from the queue, and wake the units that wait for those tickets or for room."""
-        self.queue.remove(tickets)
-        for ticket in tickets:
+        admitted = [ticket for ticket in self.queue.remove(tickets) if not ticket.is_awaited]
+        for ticket in (*tickets, *admitted):
             if ticket.done is not None:
                 ticket.done.set()
-        with suppress(IndexError):  # a follow-up task may pop the last event between the check and the pop
-            while self._crowded and not self.queue.is_full:
-                self._crowded.popleft().set()
 
     # After the commit
 

@@ -5,6 +5,7 @@ A subclass provides the fixtures `app` and `site`. The site's `missing` is a des
 """
 
 import asyncio
+import itertools
 import json
 import subprocess
 import sys
@@ -105,6 +106,28 @@ class SharedCommitScenarios:
         assert worker.health.listeners[0].in_flight == 0
         assert max(map(len, batches)) == len(batches[0]) == 3 * UNITS
         assert Counter(take_bodies(site.url, site.target, 100)) == Counter(observed) == calls == Counter(numbers(100))
+
+    def test_only_one_of_the_threads_that_finish_together_gets_the_last_place(self, site, monkeypatch):
+        worker, is_open = jmsish.Worker(site.url), threading.Event()
+        add, turns, together, waits = CommitQueue.add, itertools.count(1), threading.Barrier(UNITS), []
+
+        def add_together(queue, ticket):
+            if 2 * UNITS <= next(turns) < 3 * UNITS:
+                together.wait(TIMEOUT)
+            is_added = add(queue, ticket)
+            waits.append(ticket.done is not None)
+            return is_added
+
+        monkeypatch.setattr(CommitQueue, "add", add_together)
+        batches = hold_commits(monkeypatch, lambda tickets: is_open.is_set())
+        forward(site, worker)
+        site.send(*numbers(100))
+        with worker, stopping_at_exit(is_open):
+            wait_for(lambda: sum(waits) == UNITS and len(waits) >= 3 * UNITS)
+            is_open.set()
+            wait_for(lambda: worker.health.processed == 100)
+        assert max(map(len, batches)) == 3 * UNITS
+        assert Counter(take_bodies(site.url, site.target, 100)) == Counter(numbers(100))
 
     def test_clean_stop_commits_what_has_finished(self, site, app, monkeypatch):
         worker, observed = app.Worker(site.url), []

@@ -42,6 +42,13 @@ def test_is_full_until_tickets_are_removed(queue):
     assert not queue.is_full
 
 
+def test_tickets_beyond_the_limit_are_admitted_once_when_there_is_room(queue):
+    *within, finished, waiting = add(queue, 6)
+    assert queue.remove([finished, within[0]]) == []
+    assert queue.remove([within[1]]) == [waiting]
+    assert queue.remove([within[2]]) == []
+
+
 def test_closed_queue_takes_nothing(queue):
     [ticket] = add(CommitQueue(1, 1))
     queue.close()
