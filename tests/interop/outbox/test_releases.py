@@ -29,6 +29,7 @@ RELEASES = {
     "0.6.0": "d6867f7",
     "0.7.0": "1261658",
     "0.8.0": "522405d",
+    "0.9.0": "00a01cd",
 }
 SENDS = [
     {"body": "text", "properties": {"JMSXGroupID": "g", "region": "eu"}},
