@@ -1,6 +1,5 @@
 """Follow the guides whose steps need a running worker."""
 
-import json
 import re
 import shlex
 from functools import partial
@@ -10,7 +9,9 @@ import pytest
 import jmsish
 from jmsish.cli.main import main
 from tests.support.app import wait_for
+from tests.support.cli.subscriptions import unique
 from tests.support.docs.pages import code_blocks, hide_ids_and_times
+from tests.support.scenarios.manual_scenarios import ManualScenarios
 
 DEAD_LETTERS = "docs/how-to/dead-letters.md"
 
@@ -34,14 +35,14 @@ def worker(broker):
     return worker
 
 
-def test_dead_letter_commands_work_as_documented(broker, worker, capsys, tmp_path, monkeypatch):
+def test_dead_letter_commands_work_as_documented(broker, worker, capsys):
     def run(command):
         assert main(shlex.split(re.sub(r"amqp://\S+", broker.url, command))) == 0
         return capsys.readouterr()
 
     with worker, jmsish.JMSTemplate(broker.url) as jms:
         jms.send("orders", json={"id": 8, "lines": ["sofa"]})
-        jms.send("orders", json={"id": 9}, type="order.placed", properties={"region": "eu"})
+        jms.send("orders", json={"id": 9})
         broker.queue("orders.dead").wait_for_depth(2)
 
     for command, output in re.findall(r"\$ jmsish (.*)\n([^$]*)", "".join(code_blocks(DEAD_LETTERS, "console"))):
@@ -50,18 +51,18 @@ def test_dead_letter_commands_work_as_documented(broker, worker, capsys, tmp_pat
         errors = hide_ids_and_times(printed.err)
         assert errors == [line for line in lines if line.startswith("jmsish: ")]
 
-    monkeypatch.chdir(tmp_path)
-    for command, file in re.findall(r"jmsish ([^>\n]*)(?:> (.*))?", code_blocks(DEAD_LETTERS, "bash")[0]):
-        printed = run(command)
-        if file:
-            corrected = json.loads(printed.out) | {"body": '{"id":9,"lines":["lamp"]}'}
-            (tmp_path / file).write_text(json.dumps(corrected), encoding="utf-8")
+    assert [order.json()["id"] for order in broker.queue("orders").messages()] == [8]
 
-    broker.queue("orders.dead").wait_for_depth(0)
-    replayed, corrected = broker.queue("orders").messages()
-    assert (replayed.json()["id"], corrected.json()) == (8, {"id": 9, "lines": ["lamp"]})
-    assert (corrected.jms_type, corrected.content_type) == ("order.placed", "application/json")
-    assert corrected.properties["region"] == "eu"
+
+@pytest.mark.slow
+class TestManual(ManualScenarios):
+    @pytest.fixture
+    def url(self, broker):
+        return broker.url
+
+    @pytest.fixture
+    def create_queue(self, broker):
+        return lambda: broker.declare_queue(unique("queue")).name
 
 
 @pytest.mark.slow
