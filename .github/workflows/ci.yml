@@ -46,6 +46,17 @@ jobs:
       - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run
 
+  newest-python:
+    needs: quick
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v7
+        with:
+          python-version: "3.15"
+      - run: .ci/run python-3.15
+
   readme:
     needs: quick
     strategy:

@@ -31,3 +31,9 @@ def test_every_tox_environment_has_one_label():
     named = [section.removeprefix("testenv:") for section in config if section.startswith("testenv:")]
     labelled = re.findall(r"[=,] ([\w-]+)", config["tox"]["labels"])
     assert sorted(labelled) == sorted({*named, *config["tox"]["env_list"].split(", ")})
+
+
+@pytest.mark.skipif(not (ROOT / ".github").exists(), reason="needs a checkout")
+def test_workflow_covers_the_newest_advertised_python():
+    advertised = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    assert f".ci/run python-{advertised[-1]}" in (ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8")
