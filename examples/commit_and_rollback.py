@@ -4,6 +4,8 @@ A consumer prefetches three messages and receives one. After a commit, a second 
 rollback it gets all three in order, and only the one that was received is marked as redelivered.
 
 Usage: python examples/commit_and_rollback.py [amqp://host]
+
+Set JMSISH_ENGINE=proton to run it on Qpid Proton.
 """
 
 from __future__ import annotations
@@ -66,6 +68,7 @@ def rollback_with_unread_messages(session: jmsish.Session, queue: jmsish.Queue) 
 
 def demonstrate(url: str) -> None:
     with jmsish.connect(url) as connection, connection.create_session(transacted=True) as session:
+        print(f"client engine: {connection.engine}")
         queue = session.create_queue(f"prefetch-{uuid.uuid4().hex[:8]}")
         commit_with_unread_messages(session, queue)
         rollback_with_unread_messages(session, queue)
@@ -77,6 +80,7 @@ def main() -> None:
         demonstrate(sys.argv[1])
     else:
         with jmsish.EmbeddedBroker() as broker:
+            print(f"broker engine: {broker.engine}")
             demonstrate(broker.url)
 
 

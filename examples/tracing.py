@@ -19,8 +19,7 @@ try:
     from opentelemetry.sdk.trace.export import SimpleSpanProcessor
     from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 except ImportError:
-    print("opentelemetry-sdk is not installed: pip install opentelemetry-sdk")
-    sys.exit()
+    sys.exit("This example needs OpenTelemetry's SDK: pip install opentelemetry-sdk")
 
 from jmsish import otel
 

@@ -1,13 +1,14 @@
 """Run each example in its own process."""
 
 import os
+import re
 import subprocess
 import sys
 
 import pytest
 
 import jmsish
-from tests.support.docs.pages import ROOT, read, run_python
+from tests.support.docs.pages import ROOT, code_blocks, read, run_python
 
 EXAMPLES = ROOT / "examples"
 NAMES = sorted(path.name for path in EXAMPLES.glob("*.py"))
@@ -51,21 +52,34 @@ def test_proton_examples():
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("package", "arguments"),
+    ("package", "arguments", "status"),
     [
-        ("proton", ["examples/proton_engine.py"]),
-        ("proton", [*PLAIN_PYTEST, *PROTON_TESTS]),
-        ("sqlalchemy", ["examples/applications/sqlalchemy_shop.py"]),
-        ("django", ["examples/applications/django_shop/manage.py"]),
+        ("proton", ["examples/proton_engine.py"], 1),
+        ("proton", [*PLAIN_PYTEST, *PROTON_TESTS], pytest.ExitCode.NO_TESTS_COLLECTED),
+        ("opentelemetry", ["examples/tracing.py"], 1),
+        ("sqlalchemy", ["examples/events.py"], 1),
+        ("sqlalchemy", ["examples/applications/sqlalchemy_shop.py"], 1),
+        ("django", ["examples/applications/django_shop/manage.py"], 1),
     ],
 )
-def test_example_without_its_extra_says_what_to_install(package, arguments, tmp_path, monkeypatch):
+def test_example_without_its_extra_says_what_to_install(package, arguments, status, tmp_path, monkeypatch):
     (tmp_path / f"{package}.py").write_text("raise ModuleNotFoundError")
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}{os.pathsep}{ROOT}")
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     result = subprocess.run([sys.executable, *arguments], cwd=ROOT, capture_output=True, text=True, timeout=200)
     assert "pip install" in result.stdout + result.stderr
     assert "Traceback" not in result.stderr
+    assert result.returncode == status
+
+
+@pytest.mark.slow
+def test_readme_line_selects_proton_for_client_and_broker(monkeypatch):
+    pytest.importorskip("proton", reason="needs the proton extra")
+    [(name, value)] = re.findall(r"^\$ (\w+)=(\w+) python commit.py", read("README.md"), re.MULTILINE)
+    monkeypatch.setenv(name, value)
+    assert run_python("-c", code_blocks("README.md", "python")[0]).stdout == code_blocks("README.md", "text")[0]
+    lines = run_python(EXAMPLES / "commit_and_rollback.py").stdout.splitlines()
+    assert lines[:2] == ["broker engine: proton", "client engine: proton"]
 
 
 @pytest.mark.slow
