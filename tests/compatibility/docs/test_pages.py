@@ -8,6 +8,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import build_parser, main
+from jmsish.testing import Harness
 from tests.support.docs.pages import PAGES, PYTEST, ROOT, code_blocks, hide_ids_and_times, pages_with, read, run_python
 
 TUTORIAL = "docs/tutorial/worker.md"
@@ -53,7 +54,7 @@ def test_python_blocks_run_against_the_secured_bundled_broker(tmp_path):
 @pytest.mark.slow
 def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
     """Follow the tutorial, and compare what it shows with what its commands and its worker print."""
-    [billing] = code_blocks(TUTORIAL, "python")
+    billing, _ = code_blocks(TUTORIAL, "python")
     before, after = read(TUTORIAL).split("## Fix the code")
 
     def follow(text, source, dead_letters):
@@ -79,6 +80,24 @@ def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
     )
     shown = hide_ids_and_times("\n".join(re.findall(r"^[A-Z]+ jmsish\.app: .*", before, re.MULTILINE)))
     assert logged[: len(shown)] == shown
+
+
+@pytest.mark.slow
+def test_worker_tutorial_waits_out_an_outage_and_still_dead_letters_a_bad_order(tmp_path, monkeypatch):
+    billing, pausing_listener = code_blocks(TUTORIAL, "python")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "billing.py").write_text(billing.partition("@worker")[0] + pausing_listener, encoding="utf-8")
+    (tmp_path / "outage").touch()
+    with Harness() as harness:
+        harness.start(runpy.run_path("billing.py")["worker"])
+        harness.send("orders", json={"id": 9, "item": "lamp"})
+        harness.send("orders", json={"id": 10, "item": "piano"})
+        harness.advance(60, raise_errors=False)
+        assert harness.sent("invoices") == []
+        (tmp_path / "outage").unlink()
+        harness.advance(10, raise_errors=False)
+        assert [invoice.json()["order"] for invoice in harness.sent("invoices")] == [9]
+        assert [order.json()["id"] for order in harness.sent("orders.dead")] == [10]
 
 
 @pytest.mark.slow
