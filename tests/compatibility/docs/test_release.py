@@ -21,5 +21,6 @@ def test_the_latest_release_in_the_changelog_is_this_one():
     assert re.findall(r"^## ([\d.]+)", read("CHANGELOG.md"), re.MULTILINE)[0] == jmsish.__version__
 
 
-def test_the_upgrade_page_leads_to_this_release():
-    assert read("docs/reference/upgrading.md").startswith(f"# Upgrading to {jmsish.__version__}\n")
+def test_the_upgrade_page_has_the_steps_to_the_changelogs_first_entry():
+    previous = re.findall(r"^## (\S+)", read("CHANGELOG.md"), re.MULTILINE)[1]
+    assert re.findall(r"^## Steps from (.*)", read("docs/reference/upgrading.md"), re.MULTILINE) == [previous]
