@@ -7,6 +7,8 @@ one transfer frame.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from gzip import BadGzipFile, GzipFile
+from io import BufferedReader
 from typing import Any
 
 from jmsish.message import BytesMessage, Message
@@ -40,15 +42,38 @@ def stream_size(stream: Any) -> int | None:
     if isinstance(stream, (bytes, bytearray, memoryview)):
         return memoryview(stream).nbytes
     try:
-        if not stream.seekable():
+        if not stream.seekable() or _decompresses_pipe(stream):
             return None
         position = stream.tell()
+    except (AttributeError, OSError, TypeError):
+        return None
+    if not isinstance(position, int):  # An asynchronous file returns an awaitable.
+        return None
+    try:
         end = stream.seek(0, 2)
         stream.seek(position)
         size = end - position
-    except (AttributeError, OSError, TypeError):
+    except (AttributeError, OSError, TypeError) as error:
+        if isinstance(error, BadGzipFile):
+            raise
+        if stream.tell() != position:  # Sending the rest would deliver a truncated body.
+            raise OSError(
+                f"the stream claims to be seekable, but could not be measured and rewound ({error}); nothing was sent. "
+                "If it reads from a pipe or a socket, pass iter(lambda: stream.read(65536), b'') instead"
+            ) from error
         return None
     return size if 0 < size <= MAX_SECTION_BYTES else None
+
+
+def _decompresses_pipe(stream: Any) -> bool:
+    """Return whether this is a ``GzipFile`` over a source that cannot seek. It claims to be seekable all the same."""
+    if isinstance(stream, BufferedReader):
+        return _decompresses_pipe(stream.raw)
+    if not isinstance(stream, GzipFile):
+        return False
+    source: Any = stream.fileobj
+    can_seek = source.seekable() if hasattr(source, "seekable") else hasattr(source, "seek")
+    return not can_seek or _decompresses_pipe(source)
 
 
 def read_chunks(stream: Any, size: int) -> Iterator[Any]:
