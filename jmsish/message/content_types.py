@@ -26,10 +26,16 @@ def charset_of(content_type: str | None, content_encoding: str | None = None) ->
     match = _MEDIA_TYPE.fullmatch(content_type or "")
     if match is None or is_compressed(content_encoding):
         return None
-    main, sub, parameters = match[1].lower(), match[2].lower(), match[3] or ""
+    main, sub = match[1].lower(), match[2].lower()
     if main != "text" and not (main == "application" and (sub in _TEXT_SUBTYPES or sub.endswith(("+xml", "+json")))):
         return None
-    if declared := _CHARSET.search(parameters):
+    return declared_charset(match[0], content_encoding)
+
+
+@lru_cache(maxsize=256)
+def declared_charset(content_type: str, content_encoding: str | None) -> str | None:
+    """Return the character set that either field names (UTF-8 by default), or None if Python does not know it."""
+    if declared := _CHARSET.search(content_type.partition(";")[2]):
         return find_codec(next(filter(None, declared.groups()), ""))
     return find_codec(content_encoding or "") or "utf-8"
 

@@ -99,6 +99,26 @@ class TestPika(DeclareFixtures):
         run_until(worker, processed=1)
         assert take(url, f"{name}.next")[0].annotations["x-routing-key"] == f"{name}.next"
 
+    @pytest.mark.parametrize(
+        ("text", "content_type", "content_encoding", "charset"),
+        [
+            ("<é/>", "text/xml; charset=ISO-8859-1", None, "latin-1"),
+            ("<é/>", "text/xml; charset=UTF-16", None, "utf-16"),
+            ("<a/>", "text/xml; charset=us-ascii", None, "ascii"),
+            ("café", "text/plain", "ISO-8859-1", "latin-1"),
+            ("ISA", "application/edi-x12; charset=us-ascii", None, "ascii"),
+        ],
+    )
+    def test_text_arrives_in_its_character_set(self, channel, url, name, text, content_type, content_encoding, charset):
+        message = jmsish.TextMessage(text)
+        message.content_type = content_type
+        message.content_encoding = content_encoding
+        with jmsish.JMSTemplate(url) as jms:
+            for _ in range(2):
+                jms.send(name, message)
+        assert wait_for(lambda: channel.basic_get(name, auto_ack=True)[2]).decode(charset) == text
+        assert take(url, name)[0].body == text
+
     def test_empty_reply_to_means_none(self, channel, declaring, name):
         worker, reply_tos = jmsish.Worker(declaring), []
         worker.listener(name, max_attempts=1)(lambda message: reply_tos.append(message.jms_reply_to) or "result")

@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
-from jmsish.codec.encoder import NULL, encode, encode_described
+from jmsish.codec.decoder import decode
+from jmsish.codec.encoder import NULL, encode, encode_described, encode_map
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.encoder import encode_body
-from jmsish.codec.message.sections import PROPERTIES, offset_after, section_at
+from jmsish.codec.message.sections import (
+    MESSAGE_ANNOTATIONS,
+    PROPERTIES,
+    encode_symbolic,
+    message_annotations_at,
+    offset_after,
+    section_at,
+    split_header,
+)
 from jmsish.message import Message, TextMessage
-from jmsish.message.fields import AMQP_VALUE, CONTENT_TYPE, DATA, MESSAGE_TYPE
+from jmsish.message.content_types import charset_of, declared_charset, decode_text, is_compressed
+from jmsish.message.fields import AMQP_VALUE, CONTENT_ENCODING, CONTENT_TYPE, DATA, MESSAGE_TYPE
+from jmsish.message.headers import to_string
 from jmsish.types import Symbol
 
 _UTF8_TEXT = Symbol("text/plain; charset=utf-8")
@@ -20,6 +31,8 @@ def with_data_body(payload: bytes) -> bytes:
 
     RabbitMQ gives AMQP 0-9-1 consumers an amqp-value section with its framing intact, and detaches a producer that
     sends no body section. The Java and .NET SDKs of Service Bus raise when they read an amqp-value as the body.
+
+    Text is encoded in the character set that the message names. It stays a string if a receiver could not restore it.
     """
     message = ReceivedMessage(payload)
     section, type_code = message.body_section(), message.prefix.annotations.get(MESSAGE_TYPE)
@@ -33,15 +46,49 @@ def with_data_body(payload: bytes) -> bytes:
         return payload
     properties = message.properties()
     content_type = properties[CONTENT_TYPE] = properties[CONTENT_TYPE] or _UTF8_TEXT
-    charset = content_type.lower().partition("charset=")[2]
-    if charset and "utf-8" not in charset:
-        return payload  # Receivers would decode a data section with the wrong character set.
+    encoding = to_string(properties[CONTENT_ENCODING])
+    head = payload[: message.bare]
+    charset = declared_charset(content_type, encoding)
+    is_text_type = charset_of(content_type, encoding) is not None
+    if charset == "utf-8" or not (is_text_type or "charset=" in content_type.lower()):
+        body = encode_described(DATA, _BINARY_CODES[payload[value]])
+        end = value + 1
+    else:
+        text, end = decode(payload, value)
+        data = None if charset is None or is_compressed(encoding) else _encode_exactly(text, charset)
+        if data is None:
+            return payload
+        is_also_utf8 = data == text.encode()
+        if not (is_text_type or (is_also_utf8 and type_code is not None)):
+            return payload  # A JMS receiver would no longer get this text.
+        if not is_also_utf8:
+            head = _without_message_type(head)
+        body = encode_body(DATA, data)
     return b"".join(
         (
-            payload[: message.bare],
+            head,
             encode_described(PROPERTIES, encode(properties)),
             payload[offset_after(payload, PROPERTIES, message.bare) : message.body_offset()],
-            encode_described(DATA, _BINARY_CODES[payload[value]]),
-            memoryview(payload)[value + 1 :],
+            body,
+            memoryview(payload)[end:],
         )
     )
+
+
+def _encode_exactly(text: str, charset: str) -> bytes | None:
+    """Return None if the character set lacks one of the characters, or has only a similar one."""
+    try:
+        data = text.encode(charset)
+        return data if decode_text(data, charset) == text else None
+    except ValueError:
+        return None
+
+
+def _without_message_type(head: bytes) -> bytes:
+    """Make receivers infer the message's class. Qpid JMS reads a declared TextMessage only as UTF-8."""
+    start = split_header(head)[1]
+    parts: list[bytes] = []
+    for key, value in message_annotations_at(head, start)[0].items():
+        if key != MESSAGE_TYPE:
+            parts += (encode_symbolic(key), encode(value))
+    return head[:start] + (encode_described(MESSAGE_ANNOTATIONS, encode_map(parts)) if parts else b"")
