@@ -257,12 +257,15 @@ class BaseProducer(ProducerSettings):
     def _encode_body(self, body: Any, destination: Destination) -> bytes:
         """Encode a body from a cached template, without creating a message object. This is the fast path."""
         is_json = body.__class__ is JSONText
+        core = self._core
+        connection = core.session.connection
+        # The connection's settings can change with a failover.
         key = (
             destination, self._delivery_mode, self._priority, self._time_to_live, self._disable_message_id,
-            self._disable_message_timestamp, is_json,
+            self._disable_message_timestamp, is_json, connection.prefixes, connection.user_id,
+            connection.options.jms_annotations,
         )  # fmt: skip
         template = self._template
-        connection = self._core.session.connection
         if template is None or key != self._template_key:
             self._template_key = key
             template = self._template = MessageTemplate(
@@ -277,7 +280,6 @@ class BaseProducer(ProducerSettings):
                 annotated=connection.options.jms_annotations,
                 content_type=JSON_CONTENT_TYPE if is_json else None,
             )
-        core = self._core
         number = core.sequence_number = core.sequence_number + 1
         if body.__class__ is str or is_json:
             return template.encode_text(body, number, int(connection.clock() * 1000))

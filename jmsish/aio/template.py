@@ -62,7 +62,8 @@ class JMSTemplate:
         max_sessions: The maximum number of concurrent sends and, separately, of concurrent transactions.
         timeout: Seconds allowed for each step: getting a free session, connecting, sending, committing and closing.
             A specific option, such as ``send_timeout``, takes precedence.
-        **options: Credentials and connection options, as for ``connect``. ``force_sync_send`` is on by default.
+        **options: Credentials and connection options, as for ``connect``. ``force_sync_send`` is on by default,
+            and ``stream_threshold`` is ignored.
 
     Raises:
         ValueError: The URL or an option is invalid.
@@ -77,6 +78,7 @@ class JMSTemplate:
         **options: Unpack[ConnectKeywords],
     ) -> None:
         options.setdefault("force_sync_send", True)
+        options["stream_threshold"] = None  # A streamed reply would be discarded before its caller could read it.
         self._settings = create_settings(url, to_positive_seconds(timeout, "timeout"), options)
         self._max_sessions = check_integer(max_sessions, "max_sessions", 1, 0xFFFF)
         self._by_scope: dict[Scope, _Resources] = {}

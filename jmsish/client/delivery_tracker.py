@@ -119,7 +119,7 @@ class DeliveryTracker:
             else:
                 received, expiry = self._decode(delivery, delivery.payload)
             header = received.prefix.header
-            # Without an absolute expiry time, the time to live counts from arrival (Part 3, 3.2.1).
+            # Without an absolute expiry time, the time to live counts from now, so the message is delivered.
             now = connection.wall_milliseconds() if expiry or header.ttl else 0
             has_expired = expiry and expiry <= now
             if has_expired and filters_expired(consumer, received):

@@ -52,6 +52,9 @@ class ClientProducer(LinkOwner):
         self.credit_timeout: float | None = None
         """Seconds for which a send waits for credit, instead of `send_timeout`."""
         self.completions: deque[Completion] = deque()
+        """The callbacks that have yet to run. Delegates share their producer's, which keeps them in send order."""
+        self.is_mid_stream = False
+        """Whether a streamed message is partly written. A link cannot interleave messages (Part 2, 2.6.14)."""
         self.sequence_number = 0
         """A counter that is incremented for each message ID that this producer generates, and forms part of that ID."""
         self.blocking_modes: tuple[DeliveryMode, ...] = ()
@@ -114,6 +117,10 @@ class ClientProducer(LinkOwner):
         if 0 < self.max_message_size < size:
             raise message_too_large(size, self.max_message_size)
 
+    def check_not_mid_stream(self) -> None:
+        if self.is_mid_stream:
+            raise IllegalStateError("cannot send in the middle of this producer's stream: use another producer")
+
     def check_delay(self, destination: Destination) -> None:
         """Raise `UnsupportedFeatureError` if the broker would ignore a delivery delay."""
         connection = self.session.connection
@@ -138,6 +145,8 @@ class ClientProducer(LinkOwner):
         session = self.session
         if link is None or self.closed:
             return False
+        if self.is_mid_stream:  # Saves a call for each message.
+            self.check_not_mid_stream()
         if self._converts_bodies:
             payload = with_data_body(payload)
         # Checked first, so that an oversized message fails without waiting for credit.
@@ -238,6 +247,7 @@ class ClientProducer(LinkOwner):
         if self._relay is None or self._relay.failure is not None:
             relay = ClientProducer(self.session, None)
             relay._is_relay = True
+            relay.completions = self.completions
             yield from relay.attach()
             self._relay = relay
         return self._relay
@@ -248,6 +258,7 @@ class ClientProducer(LinkOwner):
         if delegate is None or delegate.failure is not None:
             delegate = ClientProducer(self.session, destination)
             delegate.is_cached = True
+            delegate.completions = self.completions
             yield from delegate.attach()
         self.delegates[destination] = delegate
         while len(self.delegates) > MAX_CACHED_LINKS:

@@ -60,6 +60,7 @@ class StreamedSend:
             SendRejectedError: `size`, the message size in bytes if known, exceeds the broker's limit.
         """
         producer, connection = self._producer, self._session.connection
+        producer.check_not_mid_stream()
         deadline = connection.send_deadline()
         while (yield from producer.wait_for_transaction(self._context, deadline)):
             self._check()
@@ -95,6 +96,7 @@ class StreamedSend:
         if self.stream is None:
             self._buffered_parts.append(part)
             return not last
+        self._producer.is_mid_stream = not last
         if last:
             self._track_outcome(self.stream)
         return self.stream.put(part, last)
@@ -133,7 +135,7 @@ class StreamedSend:
 
     def _check(self) -> None:
         self._producer.check()
-        if self._session.closing:
+        if self._session.reconnect_waiter.closed:  # Unlike `closing`, this lets a running listener finish.
             raise IllegalStateError("the session was closed in the middle of a send")
         if self.stream is not None and self.stream.delivery.link is not self._producer.link:
             # The application's stream cannot be read twice, so the message cannot be resent.
@@ -145,6 +147,7 @@ class StreamedSend:
         stream, self.stream = self.stream, None
         if stream is None:
             return
+        self._producer.is_mid_stream = False
         if stream.waiting:
             if isinstance(self._context, Completion) and self._context in self._producer.completions:
                 self._producer.completions.remove(self._context)

@@ -169,7 +169,7 @@ class StreamedBody:
         if self._end_reason is not None or self.delivery.complete or self._stream.await_more():
             return
         session = self._session
-        if session.closing:
+        if session.reconnect_waiter.closed:  # Unlike `closing`, this lets a running listener finish.
             raise IllegalStateError("the session was closed while the body was being read")
         waiter = self._waiter = StepFuture()
         session.engine_session.set_waiting(True)
