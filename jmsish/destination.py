@@ -79,6 +79,14 @@ class Destination:
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.name,)
 
+    @property
+    def _uri(self) -> str:
+        """The text that ``parse_destination`` turns back into this destination.
+
+        ``str()`` may show an enum member's name instead of its value. That must stay, because inbox keys contain it.
+        """
+        return f"{self.scheme}://{str.__str__(self.name)}"
+
     def _as_existing(self: _D) -> _D:
         """Return an equal destination that the ``declare`` option does not create, such as a reply-to."""
         if type(self) is not Queue:
@@ -229,6 +237,8 @@ def wire_name(destination: Destination, prefixes: Prefixes) -> str:
         prefixes: The broker's prefixes. A prefix that the name already has is not added again.
     """
     name = destination.name
+    if type(name) is not str:  # An enum member would be formatted as its name.
+        name = str.__str__(name)
     if destination.is_temporary:
         return name
     prefix = prefixes[1] if destination.is_topic else prefixes[0]

@@ -205,7 +205,7 @@ class Char(str):
             raise TypeError(f"Char requires a str, not {type(value).__name__}")
         if len(value) != 1 or "\ud800" <= value <= "\udfff":
             raise ValueError(f"{value!r} is not one character")
-        return str.__new__(cls, value)
+        return str.__new__(cls, str.__str__(value))  # An enum member would give its name.
 
     def __repr__(self) -> str:
         return f"Char({str.__repr__(self)})"

@@ -92,7 +92,7 @@ def create_row(
     )
     if (telemetry := resolve_telemetry(tracing)) is not None:
         encoded = _add_trace_context(encoded, getattr(telemetry, "inject", None))
-    return {"message_id": message_id, "destination": str(target), "message": encoded, "created_at": now}
+    return {"message_id": message_id, "destination": target._uri, "message": encoded, "created_at": now}
 
 
 def create_rows(

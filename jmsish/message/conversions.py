@@ -204,7 +204,8 @@ _WRAPPERS: Mapping[str, tuple[type, Callable[[Any], Any]]] = {
     "long": (int, Long),
     "float": (float, Float),
     "double": (float, float),
-    "string": (str, str),
+    # str() would return an enum member's name instead of its value.
+    "string": (str, str.__str__),
     "char": (str, _java_char),
     "bytes": (bytes, bytes),
 }
