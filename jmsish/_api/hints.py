@@ -10,6 +10,11 @@ from jmsish.client.connection import ClientConnection
 
 _Initializer = TypeVar("_Initializer", bound=Callable[..., None])
 
+ONE_POSITIONAL_ARGUMENT = (
+    "send() takes only the message by position: pass the destination to create_producer(), "
+    "or call send(message, destination=queue) on a producer that has none"
+)
+
 _SESSION_CLASSES = {"Consumer": "MessageConsumer", "Producer": "MessageProducer", "Browser": "QueueBrowser"}
 
 

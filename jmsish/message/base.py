@@ -7,12 +7,12 @@ A received message decodes each header on first access. The header's slot starts
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, NoReturn, TypeVar, overload
 
 from jmsish import _pickling
 from jmsish.destination import Destination, Prefixes
 from jmsish.errors import MessageFormatError, MessageNotWriteableError
-from jmsish.message import headers, json_body
+from jmsish.message import headers, hints, json_body
 from jmsish.message.content_types import check_content_header
 from jmsish.message.conversions import convert, jms_type_of, to_jms_type
 from jmsish.message.fields import EXCHANGE, GROUP_PROPERTIES, ORIGINAL_ROUTE, MessageSource
@@ -50,10 +50,6 @@ _READ_ONLY_BODY = (
     "the body of a received message is read-only, as are its content_type and content_encoding; "
     "clear_body() deletes all three, so save them first, and set them again afterwards. "
     "To change only the content type, pass content_type= to send()"
-)
-_REDELIVERY_HINT = (
-    ": to have a message redelivered, receive it in a transacted session and call session.rollback(), "
-    "or in INDIVIDUAL mode and call session.recover()"
 )
 
 # The pickle format: each key, and the slot that holds its value. Slots may be renamed; keys must not change.
@@ -115,6 +111,8 @@ class Properties(MutableMapping[str, Any]):
         if value is None and name != "JMSXDeliveryCount":
             return None
         jms_type = _RESERVED_PROPERTIES[name][1]
+        if isinstance(value, (str, int)):
+            value = property_value(value, name)  # An enum member becomes its value.
         if jms_type_of(value) is None:
             raise MessageFormatError(f"property {name!r} cannot be {value!r}: expected type {jms_type}")
         value = convert(value, jms_type, f"property {name!r}")
@@ -233,7 +231,9 @@ class Message:
     _plain: bool
     """Whether the encoder can use its fast path, which has no optional header except content type and reply-to."""
 
-    def __init__(self) -> None:
+    def __init__(self, *_args: NoReturn, **_kwargs: NoReturn) -> None:
+        if _args or _kwargs:
+            raise TypeError(hints.NO_ARGUMENTS)
         self._source = None
         self._owner = None
         self._body = None
@@ -247,6 +247,12 @@ class Message:
         self._properties = {}
 
     if not TYPE_CHECKING:
+        correlation_id = hints.UnprefixedHeader()
+        reply_to = hints.UnprefixedHeader()
+
+        def __init_subclass__(cls, **kwargs):
+            super().__init_subclass__(**kwargs)
+            hints.uncover_mixin_attributes(cls)
 
         def __getattr__(self, name: str) -> Any:
             if (entry := headers.LAZY_SLOTS.get(name)) is not None:
@@ -259,10 +265,7 @@ class Message:
                 read = headers.read_destination if name == "_destination" else headers.read_reply_to
                 value = None if self._source is None else read(self._source, self._default_destination, self._prefixes)
             else:
-                hint = f": did you mean 'jms_{name}'?" if hasattr(Message, f"jms_{name}") else ""
-                if name in ("reject", "nack"):
-                    hint = _REDELIVERY_HINT
-                raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{hint}")
+                raise hints.explain_missing_attribute(type(self), name)
             setattr(self, name, value)
             return value
 
@@ -280,7 +283,7 @@ class Message:
         Brokers use annotations for details such as the original queue of a dead-lettered message. On RabbitMQ,
         ``x-exchange`` and ``x-routing-key`` of a worker's retry or dead letter are those of the original message.
         """
-        annotations = {} if self._source is None else dict(self._source.prefix.annotations)
+        annotations: dict[str, Any] = {} if self._source is None else copy_mutable(self._source.prefix.annotations)
         if annotations.get(EXCHANGE) == "":  # The default exchange, whose routing key only repeats the queue's name.
             original = {name: self._properties.get(recorded) for name, recorded in ORIGINAL_ROUTE.items()}
             if all(isinstance(value, str) for value in original.values()):

@@ -57,11 +57,23 @@ def bytes_to_text(data: bytes, content_type: str | None, content_encoding: str |
                 data = _decompress(data, name, max_bytes)
             elif codec := find_codec(name):
                 content_encoding = default = codec
+    elif content_encoding and (codec := find_codec(content_encoding)) and codec != default and not _is_utf8(data):
+        default = codec
     charset = charset_of(content_type, content_encoding) or default
     try:
         return decode_text(data, charset)
     except ValueError as error:
         raise MessageFormatError(f"the JSON body is not valid {charset}: {error}") from error
+
+
+def _is_utf8(data: bytes) -> bool:
+    """Return whether JSON is UTF-8 in spite of its label. Text in another character set is hardly ever valid UTF-8."""
+    try:
+        data.decode()
+    except ValueError:
+        return False
+    # JSON allows neither byte. They show UTF-16, UTF-32 or ISO 2022.
+    return b"\0" not in data and b"\x1b" not in data
 
 
 def _decompress(data: bytes, encoding: str, max_bytes: int) -> bytes:

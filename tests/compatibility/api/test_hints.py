@@ -1,6 +1,7 @@
 """Errors for common mistakes name the remedy."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -97,3 +98,51 @@ def test_indexing_an_unannotated_parameter_names_the_annotation(handler, list_si
         with pytest.raises(TypeError, match="not subscriptable"):
             harness.advance(60)
     assert ("annotate the parameter as dict" in caplog.text) == has_hint
+
+
+def test_destination_before_the_message_names_the_keyword():
+    async def send_with_asyncio(url):
+        async with jmsish.aio.connect(url, tracing=False) as connection:
+            producer = await (await connection.create_session()).create_producer()
+            await producer.send("orders", "x")
+
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, tracing=False) as connection:
+        with pytest.raises(TypeError, match="destination=queue"):
+            connection.create_session().create_producer().send(jmsish.Queue("orders"), "x")
+        with pytest.raises(TypeError, match="destination=queue"):
+            asyncio.run(send_with_asyncio(broker.url))
+
+
+@pytest.mark.parametrize("name", ["ack", "accept"])
+def test_other_words_for_acknowledge_name_it(name):
+    with pytest.raises(AttributeError, match="'acknowledge'"):
+        getattr(jmsish.TextMessage("x"), name)
+
+
+def test_message_with_a_body_names_the_classes():
+    with pytest.raises(TypeError, match="TextMessage"):
+        jmsish.Message(body="x")
+    with pytest.raises(TypeError, match="TextMessage"):
+        jmsish.Message("x")
+
+
+@pytest.mark.parametrize("name", ["correlation_id", "reply_to"])
+class TestHeaderWithoutPrefix:
+    def test_assignment_names_the_header(self, name):
+        with pytest.raises(AttributeError, match=f"'jms_{name}'"):
+            setattr(jmsish.TextMessage("x"), name, "a")
+        assert not hasattr(jmsish.TextMessage, name)
+
+    def test_subclass_can_use_the_name(self, name):
+        message = type("Order", (jmsish.TextMessage,), {})("x")
+        setattr(message, name, "a")
+        assert getattr(message, name) == "a"
+        delattr(message, name)
+        assert not hasattr(message, name)
+
+    def test_mixin_can_use_the_name(self, name):
+        mixin = type("Mixin", (), {name: property(lambda message: message.body)})
+        assert getattr(type("Order", (jmsish.TextMessage, mixin), {})("x"), name) == "x"
+
+    def test_message_can_be_mocked(self, name):
+        assert getattr(Mock(spec=jmsish.TextMessage, **{name: "a"}), name) == "a"
