@@ -7,5 +7,7 @@
     simulation  an event loop, a network and a broker without I/O or real time
     campaign    the choice of faults, and the places where a case can run
 
+With ``--endings``, the connection stays, and a call ends early instead: see `endings` and `early_programs`.
+
 ``python -m tests.generated.sweep --help`` shows how to run it, and how to repeat one case with its frames.
 """

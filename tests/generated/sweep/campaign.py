@@ -3,15 +3,21 @@
 import asyncio
 import itertools
 import logging
+import queue
 import random
 import threading
-from concurrent.futures import Future
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import jmsish
 from tests.generated.sweep.case import Case, PlannedError
+from tests.generated.sweep.early_programs import EARLY_PROGRAMS
+from tests.generated.sweep.endings import ASYNC_ENDINGS, THREADED_ENDINGS, EarlyEndCase, Ending
 from tests.generated.sweep.faults import DOWN, HOST, KINDS, UP, Fault, Proxy
 from tests.generated.sweep.programs import ONLY_BUNDLED, ONLY_THREADED, PROGRAMS
 from tests.generated.sweep.simulation import SimulatedBroker, simulate
@@ -26,6 +32,7 @@ MODES = {
 EMULATED = ("artemis", "activemq", "broker-j", "rabbitmq")
 
 _QUEUES = {"plain.0": {}, "plain.1": {}, "plain.2": {}, "full.2": {"max_messages": 1, "overflow": "reject"}}
+_MAX_WAITS = 15  # A browser can follow a live sender for longer.
 _HANDSHAKE_FRAMES = 3  # The first fault has already hit these in every way.
 
 
@@ -49,6 +56,13 @@ class RealBroker:
         self.create_queue = server.create_queue
 
 
+class _Run(NamedTuple):
+    program: Callable
+    plan: tuple
+    create_case: Callable
+    gets_signals: bool = False
+
+
 @dataclass(frozen=True)
 class Site:
     """Where cases run. Without a `real` broker, the bundled one emulates the product that `broker` names."""
@@ -58,6 +72,7 @@ class Site:
     engine: str | None = None
     real: RealBroker | None = None
     timeout: float = 20.0
+    has_live_sender: bool = False
 
     @property
     def is_simulated(self):
@@ -72,45 +87,72 @@ class Site:
         """The faults that take no real time to speak of."""
         return tuple(KINDS) if self.is_simulated else ("cut", "after", "half")
 
+    @property
+    def endings(self):
+        return THREADED_ENDINGS if self.is_threaded else ASYNC_ENDINGS
+
     def run(self, name, plan=()):
         """Run a program with the faults of `plan`, and return the finished `Case`."""
+        return self._run(_Run(PROGRAMS[name], plan, partial(Case, self)))
+
+    def end_early(self, name, ending):
+        """Run a program whose call meets `ending`, and return the finished `EarlyEndCase`."""
+        return self._run(_Run(EARLY_PROGRAMS[name], (), partial(EarlyEndCase, self, ending=ending), gets_signals=True))
+
+    def _run(self, run):
         settings = {"config": {"queues": _QUEUES}, "profile": None if self.broker == "bundled" else self.broker}
         with _logged_exceptions() as logged:
             if self.is_simulated:
-                case = simulate(self._run_simulated(PROGRAMS[name], plan, settings), splits=self.mode == "split")
+                case = simulate(self._run_simulated(run, settings), splits=self.mode == "split")
             elif self.real is not None:
-                case = asyncio.run(self._run_on_sockets(PROGRAMS[name], plan, self.real, self.real.port))
+                case = self._run_on_sockets(run, self.real, self.real.port)
             else:
                 with jmsish.EmbeddedBroker(**settings) as broker:
-                    port = broker.listen(HOST, 0).port
-                    case = asyncio.run(self._run_on_sockets(PROGRAMS[name], plan, _BundledQueues(), port))
+                    case = self._run_on_sockets(run, _BundledQueues(), broker.listen(HOST, 0).port)
         case.expect(not logged, "an internal error was logged", logged)
         return case
 
-    async def _run_simulated(self, program, plan, settings):
-        proxy = Proxy(SimulatedBroker(**settings).port, plan, self.timeout)
-        case = Case(self, _BundledQueues(), proxy, asyncio.get_running_loop().listen(proxy.accept))
-        await self._watch(case, program)
+    async def _run_simulated(self, run, settings):
+        proxy = Proxy(SimulatedBroker(**settings).port, run.plan, self.timeout)
+        case = run.create_case(_BundledQueues(), proxy, asyncio.get_running_loop().listen(proxy.accept))
+        await self._watch(case, asyncio.create_task(case.run(run.program)))
         return case
 
-    async def _run_on_sockets(self, program, plan, broker, port):
-        proxy = Proxy(port, plan, self.timeout)
-        async with await asyncio.get_running_loop().create_server(proxy.accept, HOST, 0) as server:
-            case = Case(self, broker, proxy, server.sockets[0].getsockname()[1])
-            await self._watch(case, program)
-            proxy.close()
-        return case
+    def _run_on_sockets(self, run, broker, port):
+        async def serve(start):
+            proxy = Proxy(port, run.plan, self.timeout)
+            async with await asyncio.get_running_loop().create_server(proxy.accept, HOST, 0) as server:
+                case = run.create_case(broker, proxy, server.sockets[0].getsockname()[1])
+                await self._watch(case, start(case.run(run.program)))
+                proxy.close()
+            return case
 
-    async def _watch(self, case, program):
-        running = _start_thread(case.run(program)) if self.is_threaded else asyncio.create_task(case.run(program))
+        if not self.is_threaded:
+            return asyncio.run(serve(asyncio.create_task))
+        if not run.gets_signals:
+            return asyncio.run(serve(partial(_run_threaded, _start_daemon)))
+        # Only the main thread gets signals, so the proxy takes the other thread.
+        programs = queue.Queue()
+        with ThreadPoolExecutor(1) as executor:
+            serving = executor.submit(asyncio.run, serve(partial(_run_threaded, programs.put)))
+            serving.add_done_callback(lambda _: programs.put(serving.result))
+            programs.get()()
+            return serving.result()
+
+    async def _watch(self, case, running):
         await asyncio.wait([running], timeout=10 * self.timeout)
         case.expect(running.done(), "the program hangs")
         if running.done():
             running.result()
 
 
-def _start_thread(coroutine):
-    """Run a threaded program. An executor would keep the process alive if it hangs."""
+def _start_daemon(function):
+    """An executor would keep the process alive if the program hangs."""
+    threading.Thread(target=function, daemon=True).start()
+
+
+def _run_threaded(start, coroutine):
+    """Pass a threaded program to `start`, and return a future of its result."""
     result = Future()
 
     def run():
@@ -119,7 +161,7 @@ def _start_thread(coroutine):
         except Exception as error:
             result.set_exception(error)
 
-    threading.Thread(target=run, daemon=True).start()
+    start(run)
     return asyncio.wrap_future(result)
 
 
@@ -173,16 +215,33 @@ def sweep(site, name, *, kinds=None, every=1, second_faults=2, seed=0):
                 yield site.run(name, (first, second))
 
 
+def sweep_endings(site, name, *, endings, every=1, seed=0):
+    """Yield a finished case for each wait of a program's call, with a random one in `every` of the endings."""
+    chance = random.Random(f"{seed} {name} {site.mode} {site.broker}")
+    for kind in endings:
+        if kind not in site.endings or chance.randrange(every):
+            continue
+        for number in range(1, _MAX_WAITS + 1):
+            case = site.end_early(name, Ending(kind, number))
+            if not case.is_supported and site.broker != "bundled":
+                return
+            case.expect(case.is_supported, "the bundled broker lacks a feature")
+            yield case
+            if not case.was_hit:
+                break
+
+
 def describe_problems(site, name, cases):
     """Return a text for each broken rule, with the arguments that repeat its first case."""
     broken = {}
     for case in cases:
         for rule, detail in case.problems.items():
-            broken.setdefault(rule, []).append((case.proxy.plan, detail))
+            broken.setdefault(rule, []).append((case.plan, detail))
     texts = []
     for rule, failures in broken.items():
         plan, detail = failures[0]
         broker = f"--{'real' if site.real else 'brokers'} {site.broker}"
+        broker += " --live" if site.has_live_sender else ""
         arguments = f"--only {name} --modes {site.mode} {broker} --plan {' '.join(map(str, plan))}"
         texts.append(f"{len(failures)} x {rule}: {arguments}\n    {detail}".rstrip())
     return texts

@@ -64,6 +64,10 @@ class Case:
         self.is_supported = True
 
     @property
+    def plan(self):
+        return self.proxy.plan
+
+    @property
     def has_stalled(self):
         return any(fault.causes_timeouts for fault in self.proxy.fired)
 
@@ -92,6 +96,12 @@ class Case:
     async def session(self, mode=AcknowledgeMode.AUTO, **options):
         connection = await self.connect(**options)
         return await call(connection.create_session(mode is AcknowledgeMode.TRANSACTED, mode))
+
+    async def context(self, mode):
+        context = await call(self._api.create_context(session_mode=mode, **self._arguments(failover=False)))
+        self.connection = context._connection
+        self._opened.append(context)
+        return context
 
     def template(self, failover):
         self._opened.append(self._api.JMSTemplate(**self._arguments(failover)))

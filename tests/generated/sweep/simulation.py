@@ -14,17 +14,17 @@ from jmsish.broker.emulation.broker import create_broker
 from tests.generated.sweep.faults import HOST, split_frames
 
 LATENCY = 0.001
-_TURN_SECONDS = 1e-6  # Time passes in a busy loop too, so that a timeout can end it.
 
 
 class _Clock(selectors.SelectSelector):
     """Skips the time for which the event loop would sleep."""
 
     now = 1000.0
+    turn_seconds = 1e-6  # Time passes in a busy loop too, so that a timeout can end it.
 
     def select(self, timeout=None):
         assert timeout is not None, "every task waits, and no timer is set"
-        self.now += timeout + _TURN_SECONDS
+        self.now += timeout + self.turn_seconds
         return []
 
 
@@ -45,6 +45,10 @@ class SimulatedLoop(asyncio.SelectorEventLoop):
 
     def time(self):
         return self._clock.now
+
+    def expect_busy_waits(self):
+        """Let time pass faster while the loop is busy, as it is throughout a cancelled AnyIO scope."""
+        self._clock.turn_seconds = LATENCY / 4
 
     def run_in_executor(self, executor, function, *arguments):
         """Use no thread, because the clock would not wait for it."""
