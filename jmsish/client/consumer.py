@@ -8,7 +8,7 @@ not hold messages that its sibling is waiting for. A sibling's credit window (th
 in flight) starts at one, doubles whenever the application empties the buffer, and returns to one when unread messages
 are released.
 
-To *requeue* is to drain the link and then return messages to the broker; see `ClientSession.requeue` and `redelivery`.
+To *requeue* is to drain the link and then return messages to the broker; see `requeue` and `redelivery`.
 """
 
 from __future__ import annotations

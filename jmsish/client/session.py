@@ -1,9 +1,6 @@
 """A JMS session: its consumers and producers, listener dispatch, recovery and transactions.
 
-Messages are requeued in three steps, which preserves their order. The session drains the affected consumers so that
-nothing is in flight, returns all messages in arrival order, and only then grants credit again. Recover, rollback and
-close all work this way. They differ in how the messages that the application has received go back: by a disposition, or
-by rolling back the transaction. `redelivery` lists the brokers that need another algorithm.
+Recover, rollback and close all return messages through `requeue`.
 
 A consumer's *source* is the broker queue that it reads, identified by its `source_key`. Consumers of one session that
 have the same source are *siblings*.
@@ -24,6 +21,7 @@ from jmsish.client.link_state import INTERRUPTED, NEW, LinkOwner
 from jmsish.client.listener_backoff import ListenerBackoff
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.producer import ClientProducer
+from jmsish.client.requeue import RequeueOperation
 from jmsish.client.round_trip import RoundTrip
 from jmsish.client.send_tracker import SendTracker, messages_in_flight, unwritten_messages
 from jmsish.client.streams import StreamedBody
@@ -425,24 +423,11 @@ class ClientSession:
         """
         for delivery in failed:
             self.deliveries.discard_body(delivery)
-        try:
-            yield from self._drain(consumers, deadline)
-            yield from self._confirm_drains(consumers, deadline)
-        except BaseException:
-            self._finish_requeue(consumers, failed)
-            raise
-        yield from self._return_in_order(consumers, deadline, failed)
-
-    def _drain(self, consumers: list[ClientConsumer], deadline: float | None) -> Procedure[None]:
-        """Wait until nothing is in flight to the consumers. They get no credit until the requeue ends."""
-        drains = [(consumer.drain, consumer.start_requeue()) for consumer in consumers]
-        for drain, future in drains:
-            yield from drain.wait(future, deadline)
-
-    def _confirm_drains(self, consumers: list[ClientConsumer], deadline: float | None) -> Procedure[None]:
-        """Make sure that the broker has read the drains, if it needs that. A discharge has the same effect."""
-        if any(consumer.redelivery.needs_round_trip for consumer in consumers):
-            yield self.round_trip(), deadline
+        with RequeueOperation(self, consumers) as requeue:
+            requeue.failed = failed
+            yield from requeue.drain(deadline)
+            yield from requeue.confirm_drains(deadline)
+            yield from requeue.finish(deadline)
 
     def round_trip(self) -> Future[None]:
         """Return a future that completes when the broker has handled the frames sent so far, or the links are gone."""
@@ -451,29 +436,6 @@ class ClientSession:
     def _end_round_trips(self, error: JMSError | None = None) -> None:
         for round_trip in list(self._round_trips):
             round_trip.finish(error)
-
-    def _return_in_order(
-        self, consumers: list[ClientConsumer], deadline: float | None, failed: Sequence[Delivery]
-    ) -> Procedure[None]:
-        """End a requeue whose drains have succeeded. This waits only if they may have left messages behind."""
-        try:
-            self._return_messages(consumers, failed)
-            if self.deliveries.order is not None:
-                yield from self.deliveries.order.free_stranded(consumers, deadline)
-        finally:
-            for consumer in consumers:
-                consumer.end_drain()
-
-    def _finish_requeue(self, consumers: list[ClientConsumer], failed: Sequence[Delivery] = ()) -> None:
-        """End a requeue without waiting for the broker."""
-        self._return_messages(consumers, failed)
-        for consumer in consumers:
-            consumer.end_drain()
-
-    def _return_messages(self, consumers: list[ClientConsumer], failed: Sequence[Delivery]) -> None:
-        # Last to first, because a message that its consumer keeps goes to the front of the buffer.
-        returned = [each for each in reversed(failed) if not each.link.context.redelivery.keep_failed(each)]
-        self.deliveries.return_to_broker(consumers, returned[::-1])
 
     def recover(self) -> Procedure[None]:
         """Restart delivery from the first unacknowledged message."""
@@ -567,55 +529,40 @@ class ClientSession:
         controller = self.transaction()
         sources = list(controller.sources)
         consumers = self._consumers_to_release_on_commit() if controller.loss is None else []
-        try:
+        with RequeueOperation(self, consumers) as requeue:
             if self.deliveries.deferred:
                 yield from self._finish_streamed_receives(controller)
             if consumers:
-                yield from self._drain(consumers, self.connection.request_deadline())
+                yield from requeue.drain(self.connection.request_deadline())
                 if not controller.has_work:
-                    yield from self._confirm_drains(consumers, self.connection.request_deadline())
+                    yield from requeue.confirm_drains(self.connection.request_deadline())
             if controller.unconfirmed:
                 yield from controller.wait_for_sends()
             self.check()
-        except BaseException:
-            self._finish_requeue(consumers)
-            raise
-        if controller.loss is not None:
-            cause = controller.loss
-            yield from self._requeue_after_failed_commit()
-            controller.loss = None  # Only now, so that a commit that follows any other error fails too.
-            text = f"the transaction was lost before the commit: {cause}"
-            raise wrap_error(TransactionRolledBackError, text, cause, "transaction")
-        is_committed = False
-        try:
-            if controller.has_work:
-                reason = controller.rollback_reason
-                if reason is not None:
-                    with suppress(OperationTimeoutError):  # No commit is sent, so the outcome needs no response.
-                        yield from controller.discharge(commit=False)
-                    text = f"the transaction was rolled back: {reason}"
-                    raise wrap_error(TransactionRolledBackError, text, reason, "transaction")
-                if self.deliveries.delivered:
-                    self.deliveries.accept_at_commit()
-                yield from controller.discharge(commit=True)
-                self._trace_discharge("committed")
-            is_committed = True
-        except TransactionRolledBackError:
-            self._trace_discharge("rolled_back")
-            yield from self._requeue_after_failed_commit(sources)
-            raise
-        finally:
-            self._end_transaction()
-            if consumers or self.deliveries.delivered:  # The next transaction must not inherit any messages.
-                yield from self._return_after_discharge(consumers, is_committed)
-
-    def _return_after_discharge(self, consumers: list[ClientConsumer], has_succeeded: bool) -> Procedure[None]:
-        """End the requeue of a commit or rollback. After a failure or cancellation, this does not wait."""
-        failed = self.deliveries.take_unacknowledged()
-        if has_succeeded:
-            yield from self._return_in_order(consumers, self.connection.request_deadline(), failed)
-        else:
-            self._finish_requeue(consumers, failed)
+            if controller.loss is not None:
+                cause = controller.loss
+                yield from self._requeue_after_failed_commit()
+                controller.loss = None  # Only now, so that a commit that follows any other error fails too.
+                text = f"the transaction was lost before the commit: {cause}"
+                raise wrap_error(TransactionRolledBackError, text, cause, "transaction")
+            try:
+                if controller.has_work:
+                    if controller.rollback_reason is not None:
+                        yield from controller.refuse_commit(controller.rollback_reason)
+                    if self.deliveries.delivered:
+                        self.deliveries.accept_at_commit()
+                    yield from controller.discharge(commit=True)
+                    self._trace_discharge("committed")
+            except TransactionRolledBackError:
+                self._trace_discharge("rolled_back")
+                yield from self._requeue_after_failed_commit(sources)
+                raise
+            finally:
+                self._end_transaction()
+                if self.deliveries.delivered:  # The next transaction must not inherit any messages.
+                    requeue.failed = self.deliveries.take_unacknowledged()
+            if consumers or requeue.failed:
+                yield from requeue.finish(self.connection.request_deadline())
 
     def _requeue_after_failed_commit(self, sources: Iterable[Hashable] = ()) -> Procedure[None]:
         """Requeue, and let no slow or failed drain hide the outcome: a second commit would find nothing wrong."""
@@ -650,11 +597,12 @@ class ClientSession:
         controller = self.transaction()
         controller.orphaned = False
         consumers = self.consumers_of(controller.sources)
+        requeue = RequeueOperation(self, consumers)
         drain_error: JMSError | None = None
         if controller.has_work:
             yield from self._finish_streamed_receives(controller)
             try:
-                yield from self._drain(consumers, self.connection.request_deadline())
+                yield from requeue.drain(self.connection.request_deadline())
             except JMSError as error:
                 if self.failure is not None or self.closed or isinstance(error, Interrupted):
                     raise
@@ -664,16 +612,15 @@ class ClientSession:
             controller.loss = None
             yield from self._requeue_after_rollback()
         elif controller.has_work:
-            has_succeeded = False
-            try:
-                yield from controller.discharge(commit=False)
-                self._trace_discharge("rolled_back")
-                has_succeeded = drain_error is None
-            finally:
-                self._end_transaction(is_rolled_back=True)
-                yield from self._return_after_discharge(consumers, has_succeeded)
-        else:
-            self._finish_requeue(consumers)
+            with requeue:
+                try:
+                    yield from controller.discharge(commit=False)
+                    self._trace_discharge("rolled_back")
+                finally:
+                    self._end_transaction(is_rolled_back=True)
+                    requeue.failed = self.deliveries.take_unacknowledged()
+                if drain_error is None:
+                    yield from requeue.finish(self.connection.request_deadline())
         if drain_error is not None:
             raise drain_error
 
@@ -891,7 +838,7 @@ class ClientSession:
         consumers = [consumer for consumer in consumers if not consumer.closed]
         try:
             yield from self.deliveries.wait_for_deferred(self.connection.close_deadline())
-            yield from self._drain(consumers, self.connection.close_deadline())
+            yield from RequeueOperation(self, consumers).drain(self.connection.close_deadline())
             if self.controller is not None:
                 yield from self.controller.close()
         finally:

@@ -472,6 +472,13 @@ class TransactionController:
                     yield from self.discharge(commit=False)
             raise failure
 
+    def refuse_commit(self, reason: JMSError) -> Procedure[None]:
+        """Roll back in place of a commit, and raise `TransactionRolledBackError`."""
+        with suppress(OperationTimeoutError):  # No commit is sent, so the outcome needs no response.
+            yield from self.discharge(commit=False)
+        text = f"the transaction was rolled back: {reason}"
+        raise wrap_error(TransactionRolledBackError, text, reason, "transaction")
+
     def close(self) -> Procedure[None]:
         """Roll back the open transaction without declaring another."""
         if self._state == DECLARED:
