@@ -219,6 +219,8 @@ class LinkAttachment:
         link = consumer.link
         if not consumer.can_release_by_detaching or consumer.closing or link is None or not consumer.attached.done():
             return
+        if consumer.buffer and consumer.session.mode is AcknowledgeMode.NONE:
+            return  # The broker has already deleted them.
         if link.attached and consumer.may_hold_unread:
             consumer.attached = StepFuture()
             self._replace_link(link, closed=not consumer.is_durable)

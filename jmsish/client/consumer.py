@@ -788,8 +788,10 @@ class ClientConsumer(LinkOwner):
         """Remove and return the unread deliveries that a requeue gives back. A pre-settled one would be lost."""
         if self.keeps_unread:
             return []
-        if self.closing or self.session.mode is AcknowledgeMode.NONE:
+        if self.closing:
             return self.take_unread()
+        if self.session.mode is AcknowledgeMode.NONE:
+            return []
         kept = [delivery for delivery in self.buffer if delivery.is_presettled]
         for delivery in kept:
             self.buffer.remove(delivery)
@@ -875,7 +877,7 @@ class ClientConsumer(LinkOwner):
         self.begin_close()
         if self.closed:
             return
-        if self.unsettled and self.session.connection.vendor.closes_without_release:
+        if self.unsettled:
             self.session.deliveries.flush_lazy()  # A pending DUPS_OK acknowledgement would delay the detach.
         self._start_closing()
         try:
