@@ -196,8 +196,10 @@ class TransactionInDoubtError(JMSError):
         transaction_id: The broker's ID for the transaction.
         sent: Number of messages sent in the transaction.
         received: Number of messages received in the transaction.
-        last_sent_id: The JMSMessageID of the last message sent, or None.
-        last_received_id: The JMSMessageID of the last message received, or None.
+        last_sent_id: The ID of the last message sent, or None. If the transaction has both ordinary and streamed
+            messages, it may be that of the last ordinary one. A string ID is given as it was sent, without
+            ``ID:AMQP_NO_PREFIX:``; any other is given as in ``jms_message_id``.
+        last_received_id: The ID of the last message received, in the same form, or None.
     """
 
     def __init__(

@@ -55,6 +55,7 @@ from jmsish.errors import (
     TransactionRolledBackError,
     UnsupportedFeatureError,
 )
+from jmsish.message.ids import message_id_text
 from jmsish.profiles import UNKNOWN
 
 NONE, DECLARING, DECLARED, DISCHARGING = range(4)
@@ -102,6 +103,7 @@ class _Summary(NamedTuple):
     sent: int
     received: int
     last_sent: bytes
+    last_streamed: bytes
     last_received: bytes
 
 
@@ -128,6 +130,8 @@ class TransactionController:
         """The `source_key` of each queue or subscription that the transaction has received from, as an ordered set."""
         self.sent = self.received = 0
         self.last_sent = self.last_received = b""
+        self.last_streamed = b""
+        """What precedes the body of the last streamed message."""
 
         self.presettles = False
         """Whether sends are pre-settled, because the broker itself fails the commit if it rejected one."""
@@ -317,7 +321,7 @@ class TransactionController:
             transaction_id=summary.txn_id,
             sent=summary.sent,
             received=summary.received,
-            last_sent_id=_message_id(summary.last_sent),
+            last_sent_id=_message_id(summary.last_sent) or _message_id(summary.last_streamed),
             last_received_id=_message_id(summary.last_received),
         )
         error.__cause__ = cause
@@ -488,7 +492,9 @@ class TransactionController:
     def _send_discharge(self, commit: bool) -> Future[Any]:
         assert self.posting is not None
         txn_id = self.posting.txn_id
-        self._summary = _Summary(txn_id, self.sent, self.received, self.last_sent, self.last_received)
+        self._summary = _Summary(
+            txn_id, self.sent, self.received, self.last_sent, self.last_streamed, self.last_received
+        )
         self._reset()
         self._state = DISCHARGING
         self._is_commit = commit
@@ -500,7 +506,7 @@ class TransactionController:
         self.accepted = self.posting = self.rollback_reason = None
         self.sources = {}
         self.sent = self.received = 0
-        self.last_sent = self.last_received = b""
+        self.last_sent = self.last_streamed = self.last_received = b""
         self.unconfirmed.clear()
         complete(self._confirmed)
 
@@ -553,4 +559,4 @@ def _message_id(payload: bytes) -> str | None:
         message_id = peek_properties(payload, MESSAGE_ID)[0]
     except DecodeError:  # Received with `include_unreadable`.
         return None
-    return message_id if isinstance(message_id, str) else None
+    return message_id if isinstance(message_id, str) else message_id_text(message_id)
