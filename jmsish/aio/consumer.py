@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from jmsish._api.arguments import Duration, to_timeout
 from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from jmsish.aio.session import Session
 
 Listener = Callable[[Message], Any]
+
+_T = TypeVar("_T")
 
 
 class MessageConsumer(BaseConsumer, Closeable):
@@ -106,7 +108,7 @@ class MessageConsumer(BaseConsumer, Closeable):
                     delivery = await driver.run(steps, cancellable=True)
         return None if delivery is None else self._to_message(delivery)
 
-    async def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
+    async def receive_body(self, type: type[_T], timeout: Duration | None = None) -> _T | None:
         """Wait for a message and return its body.
 
         Args:

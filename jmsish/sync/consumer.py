@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Sized
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from jmsish._api.arguments import Duration, to_timeout
 from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 # The result is ignored. Listing what lambdas commonly return lets type checkers reject an async function.
 Listener = Callable[[Message], float | Sized | Message | ProducerSettings | Future[Any] | None]
+
+_T = TypeVar("_T")
 
 
 class MessageConsumer(BaseConsumer, Closeable):
@@ -92,7 +94,7 @@ class MessageConsumer(BaseConsumer, Closeable):
                     delivery = driver.run(self._session._request(self._core.receive(None, wait=False)))
         return None if delivery is None else self._to_message(delivery)
 
-    def receive_body(self, type: type[Any], timeout: Duration | None = None) -> Any:
+    def receive_body(self, type: type[_T], timeout: Duration | None = None) -> _T | None:
         """Wait for a message and return its body.
 
         Args:

@@ -24,6 +24,7 @@ def mistakes(session: jmsish.Session, jms: jmsish.JMSTemplate) -> None:
     session.create_producer("q").send(object())  # error
     session.create_consumer("q").listener = on_message  # error
     print(session.create_consumer("q").receive(timeout=1).body)  # error
+    print(session.create_consumer("q").receive_body(str, timeout=1).upper())  # error
     jms.send("q", "a", ttl=5)  # error
     print(jms.request("q", "a").json(Order).name)  # error
 
