@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from jmsish.client.send_tracker import Completion
@@ -46,3 +47,26 @@ def check_sync_listener(listener: Any) -> None:
     for function in (listener, type(listener).__call__):
         if inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"the listener {listener!r} is async: use a plain function, or connect with jmsish.aio")
+
+
+def check_message_listener(listener: Any) -> None:
+    """Refuse a generator, whose messages would be acknowledged although its body never runs."""
+    check_listener(listener)
+    while isinstance(listener, partial):
+        listener = listener.func
+    for function in (listener, type(listener).__call__):
+        if _is_generator(function):
+            raise TypeError(f"the listener {listener!r} is a generator, so its body would never run: remove the yield")
+
+
+def check_sync_message_listener(listener: Any) -> None:
+    check_sync_listener(listener)
+    check_message_listener(listener)
+
+
+def _is_generator(function: Any) -> bool:
+    """Unlike ``inspect``, return False for a mock of a function, and for what ``types.coroutine`` made awaitable."""
+    code = getattr(function, "__code__", None)
+    if not inspect.iscode(code) or code.co_flags & inspect.CO_ITERABLE_COROUTINE:
+        return False
+    return bool(code.co_flags & (inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR))

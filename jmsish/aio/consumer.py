@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from jmsish._api.arguments import Duration, to_timeout
 from jmsish._api.consumer import BaseBrowser, BaseConsumer, BodyReader
 from jmsish._api.deadline import Deadline
-from jmsish._api.listeners import check_listener
+from jmsish._api.listeners import check_message_listener
 from jmsish.aio.closing import Closeable
 from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
@@ -30,7 +30,7 @@ _T = TypeVar("_T")
 class MessageConsumer(BaseConsumer, Closeable):
     """Receives messages through ``receive``, iteration or a listener. Create one with ``Session.create_consumer``."""
 
-    _check_listener = staticmethod(check_listener)
+    _check_listener = staticmethod(check_message_listener)
 
     def __init__(self, session: Session, core: ClientConsumer) -> None:
         self._session: Session = session
