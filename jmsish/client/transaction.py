@@ -118,6 +118,8 @@ class TransactionController:
         self.attached: Future[None] = StepFuture()
         self.declaring: Future[Any] | None = None
         self._discharging: Future[Any] | None = None
+        self.last_discharge: Future[Any] | None = None
+        """The response to the latest discharge. It can still arrive after the commit has timed out."""
         self._is_commit = False
         self._summary: _Summary | None = None
         self._unsent_commands: deque[tuple[bytes, Future[Any]]] = deque()
@@ -498,7 +500,7 @@ class TransactionController:
         self._reset()
         self._state = DISCHARGING
         self._is_commit = commit
-        self._discharging = self._send_command(encode_discharge(txn_id, not commit))
+        self._discharging = self.last_discharge = self._send_command(encode_discharge(txn_id, not commit))
         return self._discharging
 
     def _reset(self) -> None:
