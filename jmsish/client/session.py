@@ -9,7 +9,7 @@ have the same source are *siblings*.
 from __future__ import annotations
 
 import logging
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -102,6 +102,8 @@ class ClientSession:
         self._round_trips: set[RoundTrip] = set()
 
         self.controller = TransactionController(connection, self) if mode is AcknowledgeMode.TRANSACTED else None
+        self.check_caller: Callable[[], None] | None = None
+        """Set once a `transaction` block has failed. It raises in a task that the block has left behind."""
         self.enlisted_consumers: list[ClientConsumer] = []
         scope = connection.vendor.transaction_scope
         self._transaction_scope = None if scope is None or self.controller is None else scope()
