@@ -20,6 +20,7 @@ from jmsish.broker.security.admission import ConnectionDenied
 from jmsish.broker.security.permissions import Permissions
 from jmsish.cli.errors import UsageError
 from jmsish.cli.output import print_error, print_line
+from jmsish.drivers.piped_files import base_directory
 from jmsish.embedded.listeners import check_exposure, create_tls
 from jmsish.embedded.paths import resolve_path
 from jmsish.sasl.scram import SCRAM_MECHANISMS
@@ -48,7 +49,7 @@ def check(
             print_error(f"{path}: {message}")
         return 1
     print_line(f"{path}: valid")
-    directory = os.path.dirname(path)
+    directory = base_directory(path)
     users, file_warnings = _load_users(broker, directory)
     warnings = (
         *_general_warnings(broker),

@@ -15,6 +15,7 @@ from jmsish.cli.errors import CommandError
 from jmsish.cli.output import printable
 from jmsish.cli.parsing import OneLineParser, add_subparser, positive_int
 from jmsish.drivers.files import lock_for_update, replace_file
+from jmsish.drivers.piped_files import is_pipe
 
 EPILOG = """\
 examples:
@@ -62,11 +63,13 @@ def configure(parser: OneLineParser) -> None:
 
 
 def add(arguments: argparse.Namespace) -> int:
+    _require_editable(arguments.file)
     _require_absent(read_users(arguments.file, missing_ok=True), arguments)  # fail before prompting for a password
     return _set_password(arguments, new=True)
 
 
 def passwd(arguments: argparse.Namespace) -> int:
+    _require_editable(arguments.file)
     _require_present(read_users(arguments.file), arguments)
     return _set_password(arguments, new=False)
 
@@ -83,6 +86,7 @@ def _set_password(arguments: argparse.Namespace, *, new: bool) -> int:
 
 
 def remove(arguments: argparse.Namespace) -> int:
+    _require_editable(arguments.file)
     with edit_users(arguments.file) as users:
         _require_present(users, arguments)
         del users[arguments.name]
@@ -91,6 +95,8 @@ def remove(arguments: argparse.Namespace) -> int:
 
 
 def verify(arguments: argparse.Namespace) -> int:
+    if arguments.file == "/dev/stdin":
+        raise CommandError("the password comes from standard input, so the users cannot; name a file or another pipe")
     users = UserDirectory(read_users(arguments.file))
     result = users.check(arguments.name, ask_password(twice=False))
     # Checking a salted key is slow, so `check` returns that work as a function.
@@ -111,6 +117,11 @@ def list_users(arguments: argparse.Namespace) -> int:
         details += [f"certificate {user.certificate}"] if user.certificate is not None else []
         print(f"{printable(name)}\t{printable(', '.join(details))}")
     return 0
+
+
+def _require_editable(path: str) -> None:
+    if is_pipe(path):
+        raise CommandError(f"cannot change {path}, which is a pipe; name the users file itself")
 
 
 def _require_absent(users: UserTable, arguments: argparse.Namespace) -> None:
