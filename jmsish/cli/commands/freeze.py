@@ -30,6 +30,7 @@ other clients wait too. Queues keep delivering, and accept messages that are sen
 
 --rebind takes a file in the format of `jmsish rebind`; with several exchanges, each entry needs an 'exchange' key.
 The changes apply before any waiting message is routed. They are discarded if COMMAND fails or --max-hold expires.
+After Ctrl-C, the freeze lasts while COMMAND cleans up; a second Ctrl-C kills COMMAND.
 The freeze always ends when this process exits.
 """
 
@@ -96,11 +97,7 @@ class ActiveFreeze:
 
 def run_while_frozen(command: Sequence[str], freeze: ActiveFreeze) -> int:
     """Run a command, then end the freeze. Return the command's exit status, or 128 + N if signal N killed it."""
-    try:
-        status = subprocess.call(command)
-    except OSError as error:
-        error.filename = error.filename or command[0]  # Windows does not name it
-        raise
+    status = run_command(command)
     status = 128 - status if status < 0 else status
     if status and freeze.changes:
         print_error(f"{command[0]} exited with status {status}; the bindings are unchanged")
@@ -111,6 +108,26 @@ def run_while_frozen(command: Sequence[str], freeze: ActiveFreeze) -> int:
             raise
         print_error(str(error))
     return status
+
+
+def run_command(command: Sequence[str]) -> int:
+    """Run a command and return its status. After an interrupt, wait for it to clean up, and kill it at the next."""
+    try:
+        process = subprocess.Popen(command)
+    except OSError as error:
+        error.filename = error.filename or command[0]  # Windows does not name it
+        raise
+    try:
+        return process.wait()
+    except KeyboardInterrupt:
+        # Ctrl-C reaches the command too. Passing it on would interrupt the clean-up.
+        if process.poll() is None:
+            print_error(f"waiting for {command[0]} to exit; interrupt again to kill it")
+            process.wait()
+        raise
+    finally:
+        process.kill()
+        process.wait()
 
 
 def wait_for_end(line: str, max_hold: float) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -167,3 +168,23 @@ def test_freeze_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -
         got, line = run_failing("freeze", broker.url, *arguments)
         assert got == status and expected in line, arguments
     assert not broker.exchange("orders").is_frozen
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(WINDOWS, reason="Ctrl-C needs a console")
+@pytest.mark.parametrize("is_impatient", [False, True])
+def test_interrupted_command_cleans_up_until_the_next_interrupt(broker, url, switch, is_impatient) -> None:
+    job = "import time\ntry: print('began', flush=True); time.sleep(60)\nexcept KeyboardInterrupt: print(input())"
+    command = ["-m", "jmsish", "freeze", *LONG_HOLD, url, "orders", "--rebind", switch, *python(job)]
+    pipe = subprocess.PIPE
+    with PythonProcess(command, stdin=pipe, stdout=pipe, stderr=pipe, text=True, start_new_session=True) as process:
+        assert process.stdout.readline() == "began\n"
+        os.killpg(process.pid, signal.SIGINT)
+        assert "interrupt again" in process.stderr.readline()
+        assert broker.exchange("orders").is_frozen
+        if is_impatient:
+            process.send_signal(signal.SIGINT)
+            process.wait(30)
+        assert process.communicate("cleaned\n", timeout=30)[0] == ("" if is_impatient else "cleaned\n")
+    assert process.returncode == 130
+    assert bound(broker) == {("blue", "k")}
