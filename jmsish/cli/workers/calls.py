@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 import threading
 import traceback
-from collections.abc import Iterator, MutableSequence
-from contextlib import contextmanager
+from collections.abc import MutableSequence
+from contextlib import AbstractContextManager, ExitStack
 from time import monotonic
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from jmsish._util.logging import escape_controls
 from jmsish.app.call_hook import ReadStack
@@ -57,25 +57,30 @@ class CallTracker:
         self._oversized: dict[object, object] = {}
         """The messages that ran out of memory in a fresh process. Their retries are their own fault too."""
 
-    @contextmanager
-    def around(self, handler: Handler, context: ListenerContext, read_stack: ReadStack) -> Iterator[None]:
+    def around(self, handler: Handler, context: ListenerContext, read_stack: ReadStack) -> AbstractContextManager[Any]:
         # The deadline has just been set. Rounding recovers the listener's value for the log.
         limit = math.inf if context.deadline is None else max(round(context.deadline - monotonic(), 2), 0.01)
         call, is_fresh = _Running(handler, context, read_stack, limit), self._is_fresh(context)
         with self._lock:
             self._running[id(call)] = call
             self._count(limit, 1)
-        try:
-            yield
-        except Exception as error:
-            if context._outcome is None and _is_memory_error(error) and not self._blames_message(context, is_fresh):
-                request_stop()
-                raise OutOfMemory(f"{call.describe()} ran out of memory") from error
-            raise
-        finally:
-            with self._lock:
-                del self._running[id(call)]
-                self._count(limit, -1)
+        # `contextmanager` would assign to the handler's exception, which fails if that is frozen.
+        stack = ExitStack()
+        stack.callback(self._forget, call)
+        stack.push(lambda _, error, __: self._check_memory(call, is_fresh, error))
+        return stack
+
+    def _check_memory(self, call: _Running, is_fresh: bool, error: BaseException | None) -> None:
+        """Raise `OutOfMemory` if a call has run out of memory through no fault of its message."""
+        has_failed = isinstance(error, Exception) and call.context._outcome is None and _is_memory_error(error)
+        if has_failed and not self._blames_message(call.context, is_fresh):
+            request_stop()
+            raise OutOfMemory(f"{call.describe()} ran out of memory") from error
+
+    def _forget(self, call: _Running) -> None:
+        with self._lock:
+            del self._running[id(call)]
+            self._count(call.time_limit, -1)
 
     def _count(self, limit: float, change: int) -> None:
         if count := self._limits.pop(limit, 0) + change:

@@ -1,6 +1,7 @@
 """What a supervised process records about its handlers, and whom it blames for a MemoryError."""
 
 import math
+from dataclasses import dataclass
 from time import monotonic
 
 import pytest
@@ -104,3 +105,12 @@ def test_dead_letter_from_a_caught_memory_error_costs_no_process(tracker):
         assert fail(tracker, create_context(), error) is jmsish.DeadLetter
         tracker.observe(create_context(), error)
     assert not signals.received
+
+
+def test_frozen_exception_reaches_the_worker_unchanged(tracker):
+    @dataclass(frozen=True)
+    class BankDown(Exception):
+        pass
+
+    assert fail(tracker, create_context(), BankDown()) is BankDown
+    assert tracker.list_calls() == []
