@@ -153,6 +153,7 @@ def check(
     Raises:
         ValueError: A pattern matches no scenario.
         UnsupportedFeatureError: The peer is a router and ``queue`` was not given. Name a queue behind a link route.
+        InvalidDestinationError: ``queue`` does not exist, and the broker does not create it.
         JMSError: The connection failed.
     """
     chosen = scenarios(only)
@@ -161,6 +162,8 @@ def check(
     options = {**DEFAULT_TIMEOUTS, **options}
     with jmsish.connect(url, **options) as connection:
         metadata = connection.metadata
+        if queue is not None:
+            _require_queue(connection, queue)
     router = router_id(metadata)
     if router and queue is None:
         raise UnsupportedFeatureError(router_needs_queue(router))
@@ -172,6 +175,16 @@ def check(
         if on_result is not None:
             on_result(result)
     return card
+
+
+def _require_queue(connection: jmsish.Connection, name: str) -> None:
+    """Raise if a queue is missing, which each scenario would take for a missing feature."""
+    try:
+        connection.create_session().create_consumer(jmsish.Queue(name)._as_existing(), prefetch=0).close()
+    except InvalidDestinationError as error:
+        raise InvalidDestinationError(f"cannot use the queue {name!r}: {error}; name an existing queue") from error
+    except JMSError:
+        pass  # the scenarios that need the queue report this
 
 
 def router_id(metadata: ConnectionMetaData) -> str:

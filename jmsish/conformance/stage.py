@@ -8,20 +8,26 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from http import HTTPStatus
 from threading import Event
 from typing import Any
 
 import jmsish
 from jmsish import AcknowledgeMode
+from jmsish.client.operations import Procedure
+from jmsish.client.queue_admin import QueueAdmin
+from jmsish.client.vendors.bundled import BundledAdmin
 from jmsish.client.vendors.rabbitmq.provisioner import declarer_of
+from jmsish.destination import wire_name
 from jmsish.errors import JMSError
+from jmsish.options import parse_url
 
 QUIET_SECONDS = 0.25
 """Default time to wait before concluding that no message arrives. A broker may need some time to requeue one."""
 
-_DISCARD_QUEUES = {"artemis": ("DLQ", "ExpiryQueue"), "activemq": ("ActiveMQ.DLQ",)}
+_DISCARD_QUEUES = {"artemis": ("DLQ", "ExpiryQueue"), "activemq": ("ActiveMQ.DLQ",), "jmsish": ("DLQ",)}
 """Where brokers put rejected and expired messages by default."""
 
 
@@ -42,6 +48,33 @@ def script_word(message: jmsish.Message | None) -> str:
             f"{message.body!r} has the delivery count {count} and jms_redelivered {message.jms_redelivered}"
         )
     return f"{message.body}[R{count}]" if count > 1 else str(message.body)
+
+
+def read_client_id(url: str, options: Mapping[str, Any]) -> str | None:
+    """Return the client ID that `jmsish.connect` would use."""
+    target = parse_url(url, client_id=options.get("client_id"))
+    return target.alternatives[0].client_id or target.client_id
+
+
+def _find_discard_queues(connection: jmsish.Connection, queue: jmsish.Queue) -> tuple[str, ...]:
+    """Return the broker's own names of the queues that get a queue's rejected and expired messages."""
+
+    def ask(admin: QueueAdmin) -> Procedure[tuple[str, ...]]:
+        assert isinstance(admin, BundledAdmin)
+        status, settings = yield from admin._request("READ", wire_name(queue, connection._core.prefixes))
+        if status != HTTPStatus.OK:
+            return ()
+        return tuple(filter(None, (settings["dead_letter"], settings["expiry_address"])))
+
+    if _is_bundled(connection):
+        with suppress(JMSError):  # the user may not manage the broker
+            return connection._driver.run(connection._core.administration.run("read a queue's settings", ask))
+    return _DISCARD_QUEUES.get(connection.metadata.profile.name, ())
+
+
+def _is_bundled(connection: jmsish.Connection) -> bool:
+    metadata = connection.metadata
+    return metadata.profile.name == metadata.remote_properties.get("product") == "jmsish"
 
 
 class Stage:
@@ -77,9 +110,16 @@ class Stage:
 
     def connect(self, *, start: bool = True, **options: Any) -> jmsish.Connection:
         """Open another connection. The arguments are those of `jmsish.connect`."""
-        connection = jmsish.connect(self._url, start=start, **{**self._options, **options})
+        connection = self._open(start=start, **options)
         self._connections.append(connection)
         return connection
+
+    def _open(self, **options: Any) -> jmsish.Connection:
+        """Connect. Only one connection at a time can have the user's client ID, so the others get a suffix."""
+        client_id = read_client_id(self._url, self._options)
+        if client_id and any(not each.is_closed and each.client_id == client_id for each in self._connections):
+            options.setdefault("client_id", f"{client_id}-{self._run_id}-{len(self._connections)}")
+        return jmsish.connect(self._url, **{**self._options, **options})
 
     @property
     def connection(self) -> jmsish.Connection:
@@ -140,8 +180,8 @@ class Stage:
 
     def _send_to_discard(self, bodies: str, **options: Any) -> None:
         """Send messages that will be rejected or expire, marked so that `close` can remove them from shared queues."""
-        self._discard_queues = _DISCARD_QUEUES.get(self.connection.metadata.profile.name, ())
         self.send(bodies, properties={"jmsish_check": self._run_id}, **options)
+        self._discard_queues = _find_discard_queues(self.connection, self.queue())
 
     def expect(self, consumer: jmsish.MessageConsumer, script: str) -> list[jmsish.Message]:
         """Receive the messages in ``script`` and return them.
@@ -210,7 +250,12 @@ class Stage:
 
     def _remove_own_messages(self, name: str) -> None:
         """Take this scenario's messages off a queue that holds other applications' dead letters too."""
-        with jmsish.connect(self._url, **self._options) as connection:
+        # The name is the broker's own, so the user's prefix does not apply.
+        with self._open(queue_prefix=None) as connection:
+            with suppress(JMSError):
+                lookup = connection._core.administration.describe(jmsish.Queue(name))
+                if _is_bundled(connection) and connection._driver.run(lookup) is None:
+                    return  # a consumer would create the queue
             session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
             consumer = session.create_consumer(jmsish.Queue(name), f"jmsish_check = '{self._run_id}'")
             while (message := consumer.receive(timeout=self.quiet)) is not None:
@@ -219,8 +264,8 @@ class Stage:
                 message.acknowledge()
 
     def _drain(self, name: str) -> None:
-        """Empty a queue, or delete it if the ``declare`` option has created it for this scenario."""
-        with jmsish.connect(self._url, **self._options) as connection:
+        """Empty a queue, and delete it if the bundled broker or the ``declare`` option has created it."""
+        with self._open() as connection:
             declarer = declarer_of(connection._core)
             if declarer is not None and name != self._fixed_queue:  # RabbitMQ would keep an empty queue for ever
                 connection._driver.run(declarer.queues.delete(name))
@@ -228,6 +273,9 @@ class Stage:
             consumer = connection.create_session().create_consumer(jmsish.Queue(name)._as_existing())
             while consumer.receive(timeout=min(self.quiet, 0.05)) is not None:
                 pass
+            if _is_bundled(connection) and name != self._fixed_queue:
+                consumer.close()
+                connection._driver.run(connection._core.administration.delete(jmsish.Queue(name)))
 
     # Older names, kept for compatibility.
     holds = expect_queue

@@ -87,7 +87,10 @@ def shared_durable(stage: Stage) -> None:
 
 
 def _expect_shared_delivery(stage: Stage, subscribe: Callable[[jmsish.Session], jmsish.MessageConsumer]) -> None:
-    consumers = [subscribe(stage.connect(prefetch=1).create_session()) for _ in range(2)]
+    first = stage.connect(prefetch=1)
+    # A client ID is part of a subscription's identity, and only one connection can have it.
+    second = first if first.client_id else stage.connect(prefetch=1)
+    consumers = [subscribe(connection.create_session()) for connection in (first, second)]
     stage.send(numbered(10), stage.topic())
     actual: list[str] = []
     quiet = 0

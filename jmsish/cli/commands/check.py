@@ -20,9 +20,9 @@ examples:
   jmsish check amqp://localhost --json > results.json
 
 A scenario tests one JMS or AMQP rule, such as the order of redelivered messages.
-Each scenario uses its own queues and topics, named jmsish.check.*, and empties them afterwards. With --queue, all
+Each scenario uses its own queues and topics, named jmsish.check.*, and cleans up afterwards. With --queue, all
 scenarios use that queue and DELETE ITS MESSAGES first. A scenario passes, fails, or is not supported by the broker.
-Exit status: 0 no failures, 1 a scenario failed or the broker is unreachable, 2 invalid usage.
+Exit status: 0 no failures, 1 a scenario failed, the queue is missing or the broker is unreachable, 2 invalid usage.
 """
 LABELS = {"pass": "ok  ", "fail": "FAIL", "not supported": "-   "}
 

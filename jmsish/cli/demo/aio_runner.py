@@ -86,7 +86,7 @@ class AioRunner:
 
     async def _open(self, names: tuple[str, ...]) -> None:
         await self.close()
-        self.connection = await jmsish.aio.connect(self.run.url, **self.run.options)
+        self.connection = await jmsish.aio.connect(self.run.url, **self.run.next_options())
         self.is_open = True
         self.session = await self.connection.create_session(transacted=True)
         self.producers.clear()

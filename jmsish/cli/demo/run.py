@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import count
 from typing import Any
 
 from jmsish.cli.demo.audit import Audit, FinalMessage, OrderTracker, compare
 from jmsish.cli.demo.orders import Body, Order
 from jmsish.cli.demo.plan import Plan
 from jmsish.cli.demo.workflow import Delivery, Queues, Worker, Workflow, collect, produce
+from jmsish.conformance.stage import read_client_id
 from jmsish.message import Message
 
 ORDER_NUMBER = "order_number"
@@ -42,6 +44,14 @@ class Run:
     """The numbers of the orders that the timeline shows."""
     labels: dict[str, str] = field(default_factory=dict)
     """The timeline's name for each traced order, by message ID."""
+    _connection_numbers: Iterator[int] = field(default_factory=count, init=False)
+
+    def next_options(self) -> Mapping[str, Any]:
+        """Return the options of a new connection. Only the first can have the user's client ID without a suffix."""
+        client_id = read_client_id(self.url, self.options)
+        if client_id and (number := next(self._connection_numbers)):
+            return {**self.options, "client_id": f"{client_id}-demo-{number}"}
+        return self.options
 
     def producer_workflow(self) -> Workflow:
         return produce(self.orders, self.queues.orders, self.batch, self.tracker)

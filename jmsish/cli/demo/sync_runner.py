@@ -87,7 +87,7 @@ class SyncRunner:
 
     def _open(self, names: tuple[str, ...]) -> None:
         self.close()
-        self.connection = jmsish.connect(self.run.url, **self.run.options)
+        self.connection = jmsish.connect(self.run.url, **self.run.next_options())
         self.is_open = True
         self.session = self.connection.create_session(transacted=True)
         self.producers.clear()

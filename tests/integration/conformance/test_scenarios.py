@@ -27,8 +27,8 @@ def test_bundled_broker_passes(each: Scenario, broker: jmsish.EmbeddedBroker) ->
     card = conformance.check(broker.url, only=[each.name], **FAST)
     (result,) = card.results
     assert (result.result, result.why) == (PASS, "")
-    left = {queue.name: [message.body for message in queue.messages()] for queue in broker.queues() if queue.depth}
-    assert left == ({"DLQ": ["m1"]} if each.name == "outcome-rejected" else {}), "it leaves nothing behind"
+    left = {queue.name: [message.body for message in queue.messages()] for queue in broker.queues()}
+    assert left == ({"DLQ": []} if each.name == "outcome-rejected" else {}), "it leaves nothing behind"
     assert not broker.subscriptions()
 
 
