@@ -11,6 +11,7 @@ from jmsish.cli.errors import CommandError
 from jmsish.cli.output import printable
 from jmsish.client.vendors.bundled import ADDRESS
 from jmsish.destination import wire_name
+from jmsish.profiles.table import PROFILES
 
 RESPONSE_SECONDS = 15.0
 
@@ -89,8 +90,25 @@ def find_obstacle(connection: jmsish.Connection) -> str | None:
         return f"this is {printable(str(product or 'another broker'))}"
     if (address := wire_name(jmsish.Queue(ADDRESS), connection._core.prefixes)) != ADDRESS:
         remedy = "add --option profile=jmsish --option queue_prefix="
+        if connection._core.options.queue_prefix:
+            # Without the prefix, the same name would mean another queue.
+            example = wire_name(jmsish.Queue("NAME"), connection._core.prefixes)
+            remedy = f"give each queue's full name, such as {example!r}, and then leave out the option queue_prefix"
         return f"this connection would address it as {address!r}; {remedy}"
     return None
+
+
+def entity_name(connection: jmsish.Connection, entity_type: str, name: str) -> str:
+    """Return the management node's name for an entity. A ``topic_prefix`` applies, as it does to a send."""
+    prefix = connection._core.options.topic_prefix
+    if entity_type != "topic" or not prefix:
+        return name
+    address = wire_name(jmsish.Topic(name), ("", prefix))
+    # What only marks an address as a topic's is no part of the name.
+    markers = ["amq.topic/"]
+    if connection.metadata.remote_properties.get("product") != "jmsish":
+        markers += [profile.topic_prefix for profile in PROFILES.values() if profile.topic_prefix]
+    return next((address.removeprefix(marker) for marker in markers if address.startswith(marker)), address)
 
 
 @contextmanager

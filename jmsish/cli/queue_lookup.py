@@ -13,7 +13,7 @@ from http import HTTPStatus
 
 import jmsish
 from jmsish.cli.errors import CommandError
-from jmsish.cli.management import ManagementClient, ManagementError, find_obstacle
+from jmsish.cli.management import ManagementClient, ManagementError, entity_name, find_obstacle
 from jmsish.cli.output import print_error
 
 
@@ -65,6 +65,7 @@ class QueueLookup:
                 rows = management.query("subscription")
         except (ManagementError, jmsish.JMSError):
             return None
+        topic = entity_name(self._connection, "topic", topic)
         # The broker reports a topic's shortest address, without `amq.topic/` or an exchange's default key.
         addresses = (topic, topic.removeprefix("amq.topic/"), topic.removesuffix("/#"))
         return [

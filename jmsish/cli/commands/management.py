@@ -8,7 +8,7 @@ from typing import Any
 import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError
-from jmsish.cli.management import find_obstacle, open_management
+from jmsish.cli.management import entity_name, find_obstacle, open_management
 from jmsish.cli.output import print_error, printable
 from jmsish.cli.parsing import OneLineParser, parse_assignment, parse_entity
 from jmsish.client.queue_settings import RequestedSettings
@@ -82,6 +82,7 @@ def change(arguments: argparse.Namespace) -> int:
         if is_portable and _is_other_broker(connection):
             _change_queue(connection, arguments.verb, jmsish.Queue(name), settings)
             return 0
+        name = entity_name(connection, entity_type, name)
         with open_management(connection, "anything but creating or deleting a plain or exclusive queue") as management:
             management.request(arguments.verb.upper(), entity_type, settings, name=name)
     return 0
