@@ -8,10 +8,10 @@ from jmsish._api.connection import BaseConnection
 from jmsish.broker.server.broker import Broker
 from jmsish.drivers.server import registry
 from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.errors import IllegalStateError, UnsupportedFeatureError
+from jmsish.errors import ConnectionLostError, IllegalStateError, UnsupportedFeatureError
 from jmsish.testing.connections import call_on, find_loop, is_other_end
 from jmsish.testing.parts import TEMPLATES, WORKERS, list_connections, resolve_template
-from jmsish.testing.tap import Commit, Cut, Moment, Tap
+from jmsish.testing.tap import Commit, Cut, Moment, arm
 
 if TYPE_CHECKING:
     from jmsish.testing.connections import Connection
@@ -28,7 +28,8 @@ def cut(connection: Any, *, at: Moment | None = None) -> None:
         at: None drops it now. ``"before_commit"`` drops it when its next commit reaches the broker, which discards
             that commit, and ``"after_commit"`` when the broker has applied it. Either way, ``commit`` raises
             ``TransactionInDoubtError``. A template's plain send counts as a commit, and so does an acknowledgement
-            on a connection without transactions. An empty transaction's commit never reaches the broker.
+            on a connection without transactions. An empty transaction's commit never reaches the broker. The cut
+            stays armed across a restart of the broker.
 
     Raises:
         TypeError: ``connection`` is none of these.
@@ -58,15 +59,16 @@ def _arm(target: Any, at: Moment) -> None:
     driver, broker = _find_broker(target)
 
     def matches(commit: Commit) -> bool:
+        try:
+            # A restart replaces the driver.
+            current = registry.find(driver.name)
+        except ConnectionLostError:  # the broker is stopping
+            return False
         # The connection is looked up only now, because a template or a worker may have connected since.
-        is_own = any(is_other_end(each, driver, commit.connection) for each in list_connections(target))
+        is_own = any(is_other_end(each, current, commit.connection) for each in list_connections(target))
         return is_own and _counts_as_commit(commit, is_template=isinstance(target, TEMPLATES))
 
-    def arm() -> None:
-        tap = broker.tap if isinstance(broker.tap, Tap) else Tap(broker)
-        tap.armed.append(Cut(at, matches))
-
-    driver.call(arm)
+    driver.call(lambda: arm(broker, Cut(at, matches)))
 
 
 def _counts_as_commit(commit: Commit, is_template: bool) -> bool:

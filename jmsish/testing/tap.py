@@ -66,6 +66,11 @@ class Tap:
             events.DISPOSED: partial(self._on_disposition, handlers[events.DISPOSED]),
         }
 
+    def follow_restart(self, broker: Broker) -> None:
+        """Pass the armed cuts on to the broker that replaces this tap's."""
+        for cut in self.armed:
+            arm(broker, cut)
+
     def _on_transfer(
         self, handle: Callable[..., None], connection: ServerConnection, link: Link, delivery: Delivery
     ) -> None:
@@ -133,6 +138,11 @@ class Tap:
 
     def _on_counted(self, entry: Entry) -> None:
         """Observe that a cut has raised a message's delivery count."""
+
+
+def arm(broker: Broker, cut: Cut) -> None:
+    tap = broker.tap if isinstance(broker.tap, Tap) else Tap(broker)
+    tap.armed.append(cut)
 
 
 class _CutSettlement(Settlement):
