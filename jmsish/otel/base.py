@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from time import time_ns
 from typing import Any, cast
@@ -14,6 +15,7 @@ from jmsish._api.consumer import BaseConsumer
 from jmsish._api.producer import BaseProducer, Overrides
 from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.errors import error_for_outcome
 from jmsish.destination import Destination, parse_destination
 from jmsish.message import Message, is_message
 from jmsish.modes import DeliveryMode
@@ -46,16 +48,37 @@ class BaseTracedProducer(BaseProducer):
             settings["on_completion"] = _wrap_completion(operation, settings["on_completion"])
         return operation
 
+    def _end_at_outcome(self, operation: Operation, outcome: Future[Any]) -> None:
+        """End a send's operation once the broker has responded. Call this in a step."""
+        connection = self._core.session.connection
+
+        def on_done(_: object) -> None:
+            error = outcome.exception() or error_for_outcome(outcome.result())
+            # An exporter is the application's code, which must not run in a step.
+            connection.calls.append((operation.end, (error,)))
+
+        outcome.add_done_callback(on_done)
+
+    def _keeping_reusable(self, body: Any) -> AbstractContextManager[None]:
+        """Return a block after which the caller's message has no part of the context that could go stale."""
+        uses_properties = telemetry_of(self._core.session.connection).inject == "properties"
+        # A message whose properties are read-only is copied for the send.
+        if uses_properties and is_message(body) and not body._locked_properties:
+            return carrier.restoring_optional_fields(body)
+        return nullcontext()
+
     def _encode(
         self, body: Any, destination: Destination, overrides: Overrides, needs_message: bool
     ) -> tuple[Message | None, bytes, DeliveryMode]:
-        message, payload, mode = super()._encode(body, destination, overrides, needs_message)
+        with self._keeping_reusable(body):
+            message, payload, mode = super()._encode(body, destination, overrides, needs_message)
         return message, self._annotate(payload, body, message), mode
 
     def _encode_head(
         self, body: Any, destination: Destination, overrides: Overrides
     ) -> tuple[Message, bytes, DeliveryMode]:
-        message, head, mode = super()._encode_head(body, destination, overrides)
+        with self._keeping_reusable(body):
+            message, head, mode = super()._encode_head(body, destination, overrides)
         return message, self._annotate(head, body, message), mode
 
     def _annotate(self, payload: bytes, body: Any, message: Message | None) -> bytes:
@@ -67,7 +90,8 @@ class BaseTracedProducer(BaseProducer):
         if is_message(body) and body.jms_correlation_id is not None:
             span.set_attribute("messaging.message.conversation_id", str(body.jms_correlation_id))
         if telemetry_of(self._core.session.connection).inject == "properties":
-            return payload
+            # A forwarded message keeps its annotations, and consumers read those first.
+            return carrier.annotate(payload) if is_message(body) and carrier.is_annotated(body) else payload
         return carrier.annotate(payload)
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
-from opentelemetry import context, propagate
+from opentelemetry import baggage, context, propagate
 from opentelemetry.context import Context
 from opentelemetry.propagators.textmap import Getter
 
@@ -25,9 +25,9 @@ _DASH = "__dash__"
 """How OpenTelemetry's Java instrumentation writes a hyphen, which a JMS property name cannot contain."""
 
 
-def _inject() -> dict[str, str]:
+def _inject(source: Context | None = None) -> dict[str, str]:
     fields: dict[str, str] = {}
-    propagate.inject(fields)
+    propagate.inject(fields, source)
     return fields
 
 
@@ -37,9 +37,31 @@ def current() -> dict[str, str]:
     return {name: text for name, text in properties.items() if name.isidentifier()}
 
 
+@contextmanager
+def restoring_optional_fields(message: Message) -> Iterator[None]:
+    """Undo what the block writes to the properties that the next send might not replace, such as the baggage.
+
+    Those that identify the span stay, so that a sender can read them.
+    """
+    required = {name.replace("-", _DASH) for name in _inject(baggage.clear())} - {"tracestate"}
+    optional = current().keys() - required
+    own = {name: message.properties[name] for name in optional if name in message.properties}
+    try:
+        yield
+    finally:
+        for name in optional:
+            message.properties.pop(name, None)
+        message.properties.update(own)
+
+
 def current_annotations() -> dict[str, str]:
     """Return the current context as annotations."""
     return {PREFIX + name: text for name, text in _inject().items() if name.isascii()}
+
+
+def is_annotated(message: Message) -> bool:
+    """Return whether a message has arrived with a trace context in its annotations."""
+    return message._source is not None and bool(_extract([message._source.prefix.annotations]))
 
 
 def annotate(payload: bytes) -> bytes:

@@ -24,7 +24,11 @@ class TracedProducer(BaseTracedProducer, MessageProducer):
             return super().send(message_or_body, **settings)
         with operation.current():
             super().send(message_or_body, **settings)
-        if settings.get("on_completion") is None:
+        # A worker waits for the outcome later.
+        if self._pending_outcomes:
+            operation.keep_processing_open()
+            self._session._driver.call(self._end_at_outcome, operation, self._pending_outcomes[-1])
+        elif settings.get("on_completion") is None:
             operation.end()
 
 

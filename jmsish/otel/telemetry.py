@@ -6,6 +6,7 @@ and prefetch buffers are sampled when metrics are collected.
 
 from __future__ import annotations
 
+import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ContextDecorator, contextmanager
@@ -40,6 +41,7 @@ SYSTEMS = {
 
 SEND, RECEIVE, PROCESS, SETTLE = "send", "receive", "process", "settle"
 _SPAN_KINDS = {SEND: SpanKind.PRODUCER, RECEIVE: SpanKind.CLIENT, PROCESS: SpanKind.CONSUMER, SETTLE: SpanKind.CLIENT}
+_PROCESSING = context.create_key("jmsish-processing")
 
 
 class Telemetry:
@@ -69,19 +71,16 @@ class Telemetry:
             raise ValueError(f"inject must be {' or '.join(INJECTIONS)}, not {inject!r}")
         self.inject = inject
         self.tracer = trace.get_tracer("jmsish", VERSION, tracer_provider)
-        meter = metrics.get_meter("jmsish", VERSION, meter_provider)
-        self.instruments = Instruments(meter, self._depths)
-        self._workers = WorkerInstruments(meter)
-        self._connections: dict[int, weakref.ref[ClientConnection]] = {}
+        self._observed = _Observed.of(meter_provider)
+        self.instruments = self._observed.register(metrics.get_meter("jmsish", VERSION, meter_provider))
 
     def on_created(self, connection: ClientConnection) -> None:
         """Start sampling the prefetch buffers of a new connection."""
-        key = id(connection)
-        self._connections[key] = weakref.ref(connection, lambda _: self._connections.pop(key, None))
+        self._observed.add_connection(connection)
 
     def on_worker(self, worker: ObservedWorker) -> None:
         """Start reporting the counts of a worker."""
-        self._workers.add(worker)
+        self._observed.workers.add(worker)
 
     def session_class(self, base: type[Any]) -> type[Any]:
         """Return the instrumented subclass of a session class."""
@@ -156,6 +155,42 @@ class Telemetry:
         if isinstance(error, TransactionInDoubtError) or getattr(error, "outcome_unknown", False):
             instruments.in_doubt.add(1, attributes)
 
+
+class _Observed:
+    """The connections and workers that one meter provider samples.
+
+    The SDK keeps only the first callback of each instrument, so every ``Telemetry`` of a provider must share these.
+    """
+
+    _all: ClassVar[weakref.WeakSet[_Observed]] = weakref.WeakSet()
+
+    def __init__(self, provider: MeterProvider | None) -> None:
+        self.workers = WorkerInstruments()
+        self._provider = provider
+        self._connections: dict[int, weakref.ref[ClientConnection]] = {}
+        self._registered: tuple[Meter, Instruments] | None = None
+        self._all.add(self)
+
+    @classmethod
+    def of(cls, provider: MeterProvider | None) -> _Observed:
+        default = metrics.get_meter_provider()
+        for each in list(cls._all):
+            if (each._provider or default) is (provider or default):
+                return each
+        # Until the application sets the global provider, that is only a stand-in.
+        return cls(None if provider is default else provider)
+
+    def register(self, meter: Meter) -> Instruments:
+        """Return the instruments of a meter, and create them if it has none."""
+        if self._registered is None or self._registered[0] is not meter:
+            self._registered = meter, Instruments(meter, self._depths)
+            self.workers.register(meter)
+        return self._registered[1]
+
+    def add_connection(self, connection: ClientConnection) -> None:
+        key = id(connection)
+        self._connections[key] = weakref.ref(connection, lambda _: self._connections.pop(key, None))
+
     def _depths(self) -> Iterator[tuple[int, dict[str, Any]]]:
         """Yield prefetch counts by connection and destination. Collections are copied: this runs in another thread."""
         for reference in list(self._connections.values()):
@@ -187,6 +222,19 @@ class Operation:
         """The low-cardinality attributes, which are used for metrics."""
         self._telemetry = telemetry
         self._started = started
+        self._processing: Operation | None = None
+        self._lock = threading.Lock()
+        self._unfinished = 1
+        """The number of operations that the span waits for, including this one."""
+
+    def keep_processing_open(self) -> None:
+        """Make the current processing span, if it is still open, last until this operation ends."""
+        processing = context.get_value(_PROCESSING)
+        if isinstance(processing, Operation):
+            with processing._lock:
+                if processing._unfinished:
+                    processing._unfinished += 1
+                    self._processing = processing
 
     def end(self, error: BaseException | None = None) -> None:
         """End the span and record the metrics."""
@@ -196,8 +244,17 @@ class Operation:
             if isinstance(error, JMSError) and error.condition:
                 self.span.set_attribute("amqp.error.condition", error.condition)
         ended = time_ns()
-        self.span.end(ended)
+        self._release_span(ended)
         self._telemetry.measure(self, (ended - self._started) / 1e9, error)
+        if self._processing is not None:
+            self._processing._release_span(time_ns())
+
+    def _release_span(self, now: int) -> None:
+        with self._lock:
+            self._unfinished -= 1
+            is_last = not self._unfinished
+        if is_last:
+            self.span.end(now)
 
     @contextmanager
     def current(self) -> Iterator[None]:
@@ -247,6 +304,7 @@ class Processing(ContextDecorator):
             context.detach(token)
             _add_message_attributes(operation.span, message)
         on_begun(operation)
+        merged = context.set_value(_PROCESSING, operation, merged)
         self._entered.append((operation, context.attach(trace.set_span_in_context(operation.span, merged))))
         return operation
 

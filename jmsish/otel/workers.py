@@ -31,10 +31,12 @@ class ObservedWorker(Protocol):
 
 
 class WorkerInstruments:
-    """The instruments of one meter, and the workers that they observe."""
+    """The instruments of one meter provider, and the workers that they observe."""
 
-    def __init__(self, meter: Meter) -> None:
+    def __init__(self) -> None:
         self._workers: dict[int, weakref.ref[ObservedWorker]] = {}
+
+    def register(self, meter: Meter) -> None:
         for field, (name, unit, description) in _COUNTERS.items():
             meter.create_observable_counter(name, [partial(self._observe, field, sum)], unit, description)
         meter.create_observable_counter(
