@@ -100,6 +100,7 @@ def create_rows(
     bodies: Iterable[Body] | EllipsisType,
     json: Iterable[object] | EllipsisType,
     options: SendOptions,
+    validate_names: bool = True,
     tracing: object = None,
 ) -> list[dict[str, Any]]:
     """Validate every message of a ``send_many``, and return their rows."""
@@ -110,8 +111,8 @@ def create_rows(
         raise TypeError("pass either bodies or json=")
     target = to_destination(destination)
     if json is ...:
-        return [create_row(target, body, ..., options, tracing=tracing) for body in _iterate(bodies)]
-    return [create_row(target, ..., value, options, tracing=tracing) for value in _iterate(json)]
+        return [create_row(target, body, ..., options, validate_names, tracing) for body in _iterate(bodies)]
+    return [create_row(target, ..., value, options, validate_names, tracing) for value in _iterate(json)]
 
 
 def _iterate(values: Any) -> Iterator[Any]:
