@@ -406,8 +406,10 @@ class JMSTemplate:
         self._closed = True
         resources = self._by_scope.pop(current_scope(), None)
         if resources is not None:
-            await resources.connection.close()
-            resources.replies.fail_pending(IllegalStateError("the template was closed"))
+            try:
+                await resources.connection.close()
+            finally:
+                resources.replies.fail_pending(IllegalStateError("the template was closed"))
 
     def _resources(self) -> _Resources:
         if self._closed:
@@ -468,7 +470,10 @@ class TemplateTransaction:
             JMSError: The message could not be sent.
         """
         if self._ended:
-            raise IllegalStateError("the transaction has ended: send inside its block")
+            raise IllegalStateError(
+                "the transaction has ended: send inside its block, "
+                "and end the block's tasks with it, as asyncio.TaskGroup does"
+            )
         check_send_options(options)
         producer = await self._pooled.producer(to_destination(destination))
         core = producer._core

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from jmsish.client.operations import Procedure, StepFuture
-from jmsish.errors import OperationTimeoutError, TransactionInDoubtError
+from jmsish.errors import JMSError, OperationTimeoutError, TransactionInDoubtError
 
 T = TypeVar("T")
 
@@ -49,7 +49,8 @@ class _Call(StepFuture[None]):
         try:
             self.future, self.deadline = self._procedure.send(self.future.result())
         except BaseException as raised:
-            is_interrupt = not isinstance(raised, Exception)  # It is meant for the reader's thread.
+            # An interrupt is meant for the reader's thread. A signal handler can raise any class.
+            is_interrupt = not isinstance(raised, (JMSError, StopIteration))
             self.end = _interrupted_error() if is_interrupt else raised
             self.set_result(None)
             if is_interrupt:

@@ -143,6 +143,8 @@ class ClientProducer(LinkOwner):
         """
         link = self.link
         session = self.session
+        if session.check_caller is not None:
+            session.check_caller()
         if link is None or self.closed:
             return False
         if self.is_mid_stream:  # Saves a call for each message.

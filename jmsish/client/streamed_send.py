@@ -135,6 +135,8 @@ class StreamedSend:
 
     def _check(self) -> None:
         self._producer.check()
+        if self._session.check_caller is not None:
+            self._session.check_caller()
         if self._session.reconnect_waiter.closed:  # Unlike `closing`, this lets a running listener finish.
             raise IllegalStateError("the session was closed in the middle of a send")
         if self.stream is not None and self.stream.delivery.link is not self._producer.link:
