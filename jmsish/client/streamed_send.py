@@ -29,10 +29,12 @@ class StreamedSend:
     such brokers, the parts are collected in memory and sent as an ordinary message.
     """
 
-    def __init__(self, producer: ClientProducer, context: SendContext) -> None:
+    def __init__(self, producer: ClientProducer, context: SendContext, head: bytes = b"") -> None:
         self._producer = producer
         self._session = producer.session
         self._context = context
+        self._head = head
+        """The sections before the body, from which a commit that is in doubt reads the message's ID."""
         self._early_outcome: Future[Any] = StepFuture()
         """Completes if the broker settles the message before its last part is sent.
 
@@ -99,7 +101,16 @@ class StreamedSend:
         self._producer.is_mid_stream = not last
         if last:
             self._track_outcome(self.stream)
-        return self.stream.put(part, last)
+        is_written = self.stream.put(part, last)
+        if is_written:
+            self._on_part_written()
+        return is_written
+
+    def _on_part_written(self) -> None:
+        # Until its last part is written, the message may be aborted, and its absence would suggest a rollback.
+        controller = self._session.controller
+        if controller is not None and not self._producer.is_mid_stream:
+            controller.last_streamed = self._head
 
     def _track_outcome(self, stream: OutgoingStream) -> None:
         controller = self._session.controller
@@ -126,6 +137,7 @@ class StreamedSend:
             self._producer.send_waiter = StepFuture()
             yield self._producer.send_waiter, deadline
             self._check()
+        self._on_part_written()
 
     def _join_parts(self) -> bytes:
         """Return the buffered message with its body in a single data section."""

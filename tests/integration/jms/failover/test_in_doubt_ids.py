@@ -28,3 +28,15 @@ async def test_every_type_of_id_is_reported(api: Api, message_id, reported: str)
     error = await cut_after_discharge(api, lambda: api.cut(env.connection), env.session.commit())
     assert error.last_sent_id == reported
     assert error.last_received_id == reported
+
+
+@pytest.mark.parametrize(("first", "reported"), [({"stream": b"x"}, "ID:2"), ({"json": "x"}, "ID:1")])
+async def test_last_complete_stream_is_reported_unless_an_ordinary_message_is(api: Api, first, reported: str) -> None:
+    env = await create_env(api, "transacted", cuttable=True)
+    producer = await env.session.create_producer("results")
+    await producer.send(**first, message_id="ID:1")
+    await producer.send(stream=b"x", message_id="ID:2")
+    with pytest.raises(TypeError):
+        await producer.send(stream=[bytes(2 << 20), "text"], message_id="ID:3")
+    error = await cut_after_discharge(api, lambda: api.cut(env.connection), env.session.commit())
+    assert error.last_sent_id == reported
