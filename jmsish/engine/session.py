@@ -337,7 +337,8 @@ class EngineSession(Endpoint):
 
     def dispose(self) -> None:
         """Break the reference cycles of an ended session, dropping its links and unsettled deliveries."""
-        self.engine.remote_link_count -= len(self.remote_links)
+        if not self.remote_closed:  # Otherwise the peer's end has already subtracted the links.
+            self.engine.remote_link_count -= len(self.remote_links)
         for link in {*self.links.values(), *self.remote_links.values()}:
             link.dispose()
         for delivery in (*self.incoming.values(), *self.outgoing.values()):

@@ -144,6 +144,7 @@ def test_ended_session_frees_its_link_quota(server: bool) -> None:
         for event in peer.engine.take_events():
             if event[0] == events.ENDED:
                 event[1].end()
+                event[1].dispose()
         peer.read_names()
     assert peer.engine.error is None and peer.engine.remote_link_count == 0
 
