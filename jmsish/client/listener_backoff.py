@@ -15,6 +15,7 @@ A run of bad messages with few attempts each therefore passes at full speed, in 
 
 The count does not start again once the messages are seen to fail elsewhere too. Competing consumers exchange their
 messages at each failure, so they meet first deliveries throughout an outage, and would each give up several messages.
+The message's own delivery count limits the delay, so that a message does not pay for the failures of earlier ones.
 """
 
 from __future__ import annotations
@@ -72,7 +73,8 @@ class Streak:
         is_uncounted = delivery == previous
         if is_uncounted or delivery > IMMEDIATE_RETRIES:
             self.count += 1
-            return retry_delay(self.count)
+            limit = delivery + 1 if self._fails_elsewhere else delivery
+            return retry_delay(self.count if is_uncounted else min(self.count, limit))
         if delivery == 1 and not self._fails_elsewhere:
             self.count = 0
         self.count = max(self.count, delivery)

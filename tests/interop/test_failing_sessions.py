@@ -88,7 +88,7 @@ async def test_outage_of_five_seconds_leaves_the_backlog(api, server, real, prog
     dead = run.take_dead(len(names) - len(queued))
     print(f"{len(run.failed)} attempts, {len(names) - len(queued)} left the queue")
     assert sorted(queued + dead) == sorted(names)
-    assert len(dead) <= 5
+    assert len(dead) <= 8
 
 
 @on_programs([Program("listener", *each) for each in LISTENERS])

@@ -35,7 +35,8 @@ def test_delay_doubles_up_to_five_seconds():
         pytest.param("a1 b1 c1 a2 b2 c2 a3 b3 c3", [0] * 9, id="a redelivery delay"),
         pytest.param("a1 a1 a1 a1 a1", [0, 0, 0, 10, 20], id="no delivery count"),
         pytest.param("a1 b1 a1 b1 a1", [0, 0, 0, 0, 10], id="two without a count"),
-        pytest.param("a1 b3 a4 b6 c1 c4", [0, 0, 10, 20, 0, 40], id="a competitor fails too"),
+        pytest.param("a1 b3 a4 b6 c1 c4", [0, 0, 10, 20, 0, 20], id="a competitor fails too"),
+        pytest.param("a2 a3 a4 a5 a6 b2 b3 b4 b5", [0, 0, 10, 20, 40, 0, 0, 20, 40], id="after a reconnect"),
     ],
 )
 def test_delays(failures, delays):
