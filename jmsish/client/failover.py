@@ -40,7 +40,7 @@ REDIRECT = "amqp:connection:redirect"
 SERVER_LIST = "failover-server-list"
 
 MAX_REDIRECTS = 8
-"""Limits consecutive redirects, because two brokers may redirect to each other."""
+"""Limits the redirects in one pass, because two brokers may redirect to each other."""
 
 MIN_UPTIME_SECONDS = 1.0
 """If a connection is lost sooner than this, the first reconnect attempt waits at least `reconnect_delay`."""
@@ -81,7 +81,7 @@ class FailoverPolicy:
     def begin_outage(self, now: float, cause: JMSError | None = None) -> None:
         """Start reconnecting after `cause`, or connecting for the first time if there is no cause."""
         self._transition("lost")
-        self.attempts = self._redirects = 0
+        self.attempts = 0
         self._causes, self._refused = {}, {}
         self.next_attempt_at = self._regular_attempt_at = now
         if cause is not None:
@@ -197,6 +197,7 @@ class FailoverPolicy:
             after = urls.index(self.current.url) + 1 if self.current.url in urls else 0
             targets = targets[after:] + targets[:after]
         self._remaining = deque(targets)
+        self._redirects = 0
 
     def _finish_pass(self, now: float) -> None:
         is_extra = now < self._regular_attempt_at
@@ -230,7 +231,7 @@ class FailoverPolicy:
         if error.condition != REDIRECT or self._redirects >= MAX_REDIRECTS:
             return False
         target = self._parse_target(error.info)
-        if target is None:
+        if target is None or target.url in self._refused:
             return False
         self._redirects += 1
         self._remaining.appendleft(target)

@@ -265,6 +265,23 @@ def test_redirect_cannot_drop_tls(url: str) -> None:
     assert sim.dial()[0] == "a"
 
 
+def test_redirect_is_followed_however_long_its_target_is_down() -> None:
+    sim = Simulation("failover:(amqp://a)").start()
+    for _ in range(3 * MAX_REDIRECTS):
+        assert sim.dial()[0] == "a"
+        sim.fail(redirect("z"))
+        assert sim.dial() == ("z", 0)
+        sim.fail()
+
+
+def test_redirect_does_not_repeat_a_refused_login() -> None:
+    sim = Simulation("failover:(amqp://a)").start()
+    for error in (redirect("z"), JMSSecurityError("no", scope="connection"), redirect("z")):
+        sim.dial()
+        sim.fail(error)
+    assert sim.dial()[0] == "a"
+
+
 def test_redirect_loop_is_bounded() -> None:
     sim = Simulation("failover:(amqp://a)", max_reconnect_attempts=1).start()
     for _ in range(MAX_REDIRECTS + 1):
