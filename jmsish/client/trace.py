@@ -6,9 +6,11 @@ Records have the attributes `event`, `queue`, `consumer`, `delivery_id`, `messag
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from typing import Any
 
 from jmsish.client.operations import CallbackQueue
+from jmsish.codec import DecodeError
 from jmsish.codec.message import MESSAGE_ID, delivery_count_of, peek_properties
 from jmsish.destination import Destination
 from jmsish.engine.delivery import Delivery
@@ -34,13 +36,19 @@ class DeliveryTrace:
     def log_message(
         self, event: str, payload: bytes, queue: Destination | None, consumer: object = None, delivery_id: int = -1
     ) -> None:
+        message_id = None
+        count = 1
+        # An unreadable message is reported when it reaches the front of the buffer.
+        with suppress(DecodeError):
+            count += delivery_count_of(payload)
+            message_id = peek_properties(payload, MESSAGE_ID)[0]
         fields = {
             "event": event,
             "queue": str(queue),
             "consumer": f"consumer-{id(consumer):x}" if consumer is not None else "",
             "delivery_id": delivery_id,
-            "message_id": peek_properties(payload, MESSAGE_ID)[0],
-            "count": delivery_count_of(payload) + 1,
+            "message_id": message_id,
+            "count": count,
         }
         self._callbacks.append((_write_record, (fields,)))
 

@@ -7,6 +7,7 @@ import pytest
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message
 
+LATIN_1_ID = b"\x00\x53\x73\xc0\x04\x01\xa1\x01\xe9"
 UNREADABLE = [
     b"\x00\x53\x73\xd0\xff\xff\xff\xff",
     b"hello",
@@ -33,3 +34,16 @@ def test_unreadable_message_is_returned_and_reported(data: bytes) -> None:
     assert str(disposition.fields["state"]).count("True") == 2, "expected delivery-failed and undeliverable-here"
     ((function, (error,)),) = peer.core.calls
     assert function == peer.core.exception_listener and "cannot be read" in str(error)
+
+
+@pytest.mark.parametrize("data", [*UNREADABLE, LATIN_1_ID], ids=bytes.hex)
+def test_debug_logging_does_not_change_what_is_delivered(data: bytes, caplog: pytest.LogCaptureFixture) -> None:
+    def receive_at(level: str) -> list[bytes]:
+        caplog.set_level(level, "jmsish.trace")
+        peer = Peer()
+        consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
+        peer.messages = [data, message(2)]
+        peer.pump()
+        return peer.receive(consumer, 1)
+
+    assert receive_at("DEBUG") == receive_at("INFO")
