@@ -7,8 +7,9 @@ import ssl
 from collections.abc import Mapping
 from typing import Any
 
-from jmsish.options import ConnectionOptions, OptionKeywords, parse_url
+from jmsish.options import OptionKeywords, parse_url
 from jmsish.options.keywords import Password
+from jmsish.options.parameters import find_named_options
 
 _CALL_TIMEOUTS = ("request_timeout", "send_timeout")
 _TIMEOUTS = ("connect_timeout", *_CALL_TIMEOUTS, "close_timeout")
@@ -26,7 +27,7 @@ class ConnectKeywords(OptionKeywords, total=False):
 
 
 class ConnectionSettings:
-    """Validated arguments for ``connect``. ``timeout`` replaces each timeout that was left at its default."""
+    """Validated arguments for ``connect``. ``timeout`` replaces each timeout that the user has not set."""
 
     def __init__(self, url: str, timeout: float, keywords: Mapping[str, Any]) -> None:
         self.url = url
@@ -36,9 +37,9 @@ class ConnectionSettings:
         self.has_connected = False
         """Whether these settings have worked before, in any process or event loop."""
         self.sets_reconnect_delays = bool(_DELAY_OPTION.search(" ".join([url, *keywords]).lower().replace("_", "")))
-        defaults = ConnectionOptions()
+        in_url = find_named_options(url)
         for name in _TIMEOUTS:
-            if all(getattr(broker.options, name) == getattr(defaults, name) for broker in self.target.alternatives):
+            if name not in in_url:
                 self.keywords.setdefault(name, timeout)
         self.sets_call_timeouts = any(self.keywords.get(name) != timeout for name in _CALL_TIMEOUTS)
         failover = self.target.failover

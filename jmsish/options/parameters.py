@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from fnmatch import fnmatchcase
 from typing import Any
+from urllib.parse import unquote
 
 from jmsish.options.connection import CONNECTION_FIELDS, OUTCOMES
 from jmsish.options.failover import FAILOVER_FIELDS
@@ -157,6 +159,12 @@ _PARAMETERS = {
     for prefix, fields in (("jms", CONNECTION_FIELDS), ("failover", FAILOVER_FIELDS))
     for name, field in fields.items()
 } | dict(QPID_NAMES)
+
+
+def find_named_options(url: str) -> set[str]:
+    """Return the options that the query parameters of a valid URL set, even to their default values."""
+    names = (unquote(name).removeprefix("failover.nested.") for name in re.findall("[?&]([^?&=]+)=", url))
+    return {_PARAMETERS[name][0] for name in names if name in _PARAMETERS}
 
 
 def read_parameter(name: str, text: str, *, hide_value: bool = False) -> dict[str, Any]:
