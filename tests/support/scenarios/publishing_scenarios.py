@@ -17,6 +17,8 @@ KEYS = {
     "city.San%20Jos%c3%A9": "city.San José",
     "text%2Fplain": "text/plain",
     "a%2520b": "a%20b",
+    "sale.20%deal": "sale.20%deal",
+    "New York.20%deal": "New York.20%deal",
 }
 """A key as it is written in an address, and as it is bound."""
 
@@ -114,7 +116,7 @@ class PublishingScenarios(QueueFixtures):
         other.send(f"/exchanges/{exchange} ü", "event")
         assert take_bodies(url, exchange) == ["event"]
 
-    @pytest.mark.parametrize("key", ["New York", "images/png", "R&#D"])
+    @pytest.mark.parametrize("key", ["New York", "images/png", "R&#D", "20%deal"])
     def test_subscription_to_a_key_keeps_its_backlog(self, session, other, exchange, key):
         topic = Topic(f"/exchanges/{exchange}/{key}")
         session.create_durable_consumer(topic, "audit").close()

@@ -19,7 +19,17 @@ def encode_address(address: str) -> str:
     if not address.startswith(PREFIX):
         return address
     parts = address.removeprefix(PREFIX).split("/", 1)
-    return PREFIX + "/".join(_REFUSED.sub(_escape, part) for part in parts)
+    return PREFIX + "/".join(map(_encode_part, parts))
+
+
+def _encode_part(part: str) -> str:
+    """Encode an exchange's name or a key. Percent signs are literal if their escapes are not UTF-8, as in "20%deal"."""
+    try:
+        unquote(part, errors="strict")
+    except UnicodeDecodeError:
+        # RabbitMQ 4.2 would accept the message, and deliver it with an annotation that cannot be decoded.
+        part = part.replace("%", "%25")
+    return _REFUSED.sub(_escape, part)
 
 
 def _escape(match: re.Match[str]) -> str:
@@ -30,7 +40,7 @@ def split_address(address: str) -> tuple[str, str]:
     """Return the exchange and the key of an address. Both are empty if the address has another form."""
     if not address.startswith(PREFIX):
         return "", ""
-    exchange, _, key = address.removeprefix(PREFIX).partition("/")
+    exchange, _, key = encode_address(address).removeprefix(PREFIX).partition("/")
     return unquote(exchange), unquote(key)
 
 
