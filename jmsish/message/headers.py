@@ -11,6 +11,8 @@ from jmsish.destination import (
     Destination,
     Prefixes,
     Queue,
+    TemporaryQueue,
+    TemporaryTopic,
     Topic,
     destination_of_kind,
     name_on_wire,
@@ -28,6 +30,9 @@ Meaning = Discarded  # Pickles from 0.1.0 refer to this name.
 
 _UINT_SIZE = 1 << 32
 _INT_MAX = (1 << 31) - 1
+
+_CLASSIC_TEMPORARY = (("temp-queue://", TemporaryQueue), ("temp-topic://", TemporaryTopic))
+"""How the address of a dynamic node begins on ActiveMQ Classic."""
 
 
 class JMSAnnotations(NamedTuple):
@@ -183,7 +188,13 @@ def read_reply_to(source: MessageSource, default: Destination | None, prefixes: 
     if address == prefixes[0]:  # RabbitMQ adds its prefix even to the empty name that some 0-9-1 clients send.
         return None
     reply_to = _resolve(address, jms_annotations(source).reply_to_type, default, prefixes)
-    return reply_to and reply_to._as_existing()
+    if reply_to is None:
+        return None
+    # Only a JMS requester marks its temporary destination as one. With a prefix, the reply would go to a new queue.
+    for start, temporary_class in _CLASSIC_TEMPORARY:
+        if address.startswith(start) and wire_name(reply_to, prefixes) != address:
+            return temporary_class(address)
+    return reply_to._as_existing()
 
 
 def _read_type(source: MessageSource) -> str | None:

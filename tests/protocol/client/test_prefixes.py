@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from jmsish.codec.message import AMQP_VALUE, encode_message
-from jmsish.destination import Queue, Topic
+from jmsish.destination import Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.message import Message
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer
@@ -41,3 +43,18 @@ def test_options_override_advertised_prefixes() -> None:
 def test_names_are_unchanged_without_prefixes() -> None:
     message = received(Peer(), encode_message(properties=[None, None, "queue://q"], body=(AMQP_VALUE, "x")))
     assert message.jms_destination == Queue("queue://q")
+
+
+@pytest.mark.parametrize(
+    ("queue_prefix", "reply_to"),
+    [
+        ("queue://", TemporaryQueue("temp-queue://ID:1")),
+        ("queue://", TemporaryTopic("temp-topic://ID:1")),
+        ("queue://", Queue("answers")),
+        ("", Queue("temp-queue://ID:1")),
+    ],
+)
+def test_unmarked_reply_address_is_temporary_only_if_a_prefix_would_spoil_it(queue_prefix: str, reply_to: Any) -> None:
+    peer = Peer(queue_prefix=queue_prefix, topic_prefix="topic://")
+    message = received(peer, encode_message(properties=[None, None, None, None, reply_to.name]))
+    assert message.jms_reply_to == reply_to
