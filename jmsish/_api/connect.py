@@ -7,7 +7,7 @@ import sys
 import uuid
 from collections.abc import Callable
 
-from jmsish._api.credentials import FetchToken, cbs_client, sasl_client, tls_context, token_factory
+from jmsish._api.credentials import FetchToken, cbs_client, sasl_client, tls_context
 from jmsish._api.secrets import Secrets, check_kerberos, fetch_token
 from jmsish._util.time import time_of_day
 from jmsish._version import VERSION
@@ -21,6 +21,7 @@ from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.websocket import ClientWebSocket, WebSocketCodec
 from jmsish.engine.connection import Engine
 from jmsish.engine.incoming_stream import STREAM_FRAME, STREAM_WINDOW
+from jmsish.engine.limits import Limits
 from jmsish.engine.selection import load_backend
 from jmsish.engine.session import INCOMING_WINDOW
 from jmsish.engine.trace import engine_class
@@ -29,6 +30,9 @@ from jmsish.options import ConnectionTarget, Proxy
 
 _MAX_NAME_BYTES = 100
 """The open frame has a connection's name twice, and may have only 512 bytes (AMQP 2.4.1)."""
+
+_MIN_BYTES_PER_MINUTE = 128 * 1024
+"""The slowest rate at which a frame of the largest size may arrive."""
 
 
 def transport_layers(target: ConnectionTarget) -> tuple[WebSocketCodec | None, Proxy | None]:
@@ -77,11 +81,15 @@ def create_core(
     if core.telemetry is not None:
         core.telemetry.on_created(core)
     core.cbs = cbs_client(core, broker, secrets, fetch)
-    core.user_id = broker.username if options.populate_user_id else None
+    core.user_id = _user_id(broker)
     core.client_id, core.client_id_preset = client_id, client_id is not None
     if target.failover is not None:
         core.failover = FailoverPolicy(target)
     return core
+
+
+def _user_id(broker: ConnectionTarget) -> str | None:
+    return broker.username if broker.options.populate_user_id else None
 
 
 def create_engine(
@@ -94,12 +102,17 @@ def create_engine(
     name = (options.connection_name or "").encode()[:_MAX_NAME_BYTES].decode(errors="ignore")
     # Artemis shows only the container ID, which must be unique: it scopes subscriptions, and a duplicate is refused.
     random_id = f"{name}:{uuid.uuid4().hex[-16:]}" if name else f"jmsish:{uuid.uuid4()}"
+    max_frame_size = min(options.max_frame_size, STREAM_FRAME) if streams else options.max_frame_size
+    frame_timeout = 60 * max(max_frame_size / _MIN_BYTES_PER_MINUTE, 1)
     return engine_class()(
         server=False,
         backend=load_backend(options.engine),
         container_id=container_id or random_id,
         hostname=(options.vhost or None) if options.vhost is not None else target.host,
-        max_frame_size=min(options.max_frame_size, STREAM_FRAME) if streams else options.max_frame_size,
+        max_frame_size=max_frame_size,
+        # Unlike a broker, a client has itself asked for its links, and for the messages that cross a detach.
+        limits=Limits(frame_timeout=frame_timeout, max_links=sys.maxsize),
+        discard_limit=sys.maxsize,
         incoming_window=STREAM_WINDOW if streams else INCOMING_WINDOW,
         idle_timeout=None if in_process else options.idle_timeout or None,
         desired_capabilities=DESIRED_CAPABILITIES,
@@ -115,13 +128,21 @@ def create_engine(
 
 
 def engine_factory(
-    core: ClientConnection, broker: ConnectionTarget, secrets: Secrets, ssl_context: ssl.SSLContext | None
+    core: ClientConnection,
+    broker: ConnectionTarget,
+    secrets: Secrets,
+    ssl_context: ssl.SSLContext | None,
+    fetch: FetchToken = fetch_token,
 ) -> Callable[[str], Engine]:
-    """Return the function that the driver calls to create the engine once ``broker`` is connected."""
+    """Return the function that the driver calls to create the engine once ``broker`` is connected.
+
+    That function also replaces the previous broker's user and tokens. ``fetch`` renews access tokens.
+    """
+    cbs = cbs_client(core, broker, secrets, fetch)
 
     def create(container_id: str) -> Engine:
-        if core.cbs is not None and broker.options.cbs:
-            core.cbs.create_token = token_factory(broker, secrets)
+        core.cbs = cbs
+        core.user_id = _user_id(broker)
         return create_engine(broker, secrets, ssl_context, container_id)
 
     return create

@@ -37,6 +37,7 @@ from jmsish.client.login import handshake
 from jmsish.client.operations import Interrupted, Procedure, StepFuture
 from jmsish.client.session import ClientSession
 from jmsish.client.transaction import is_temporary_refusal
+from jmsish.codec.conditions import PeerLimitError
 from jmsish.errors import (
     ConnectionLostError,
     IllegalStateError,
@@ -166,9 +167,13 @@ class ConnectionRecovery:
         except OperationTimeoutError as error:
             text = f"{target.peer} did not restore the sessions and links in time: {error}"
             raise ConnectionLostError(text, scope="connection") from error
+        except PeerLimitError as error:
+            text = f"{target.peer} does not allow the sessions and links to be restored: {error}"
+            raise ConnectionLostError(text, scope="connection") from error
 
     def _restore(self) -> Procedure[None]:
         connection = self._connection
+        connection.unbrowsable.clear()  # This broker, or this user, may have other permissions.
         yield from connection.temporary.restore()
         self._check_connected()
         if connection.cbs is not None:

@@ -8,9 +8,10 @@ from contextlib import suppress
 from jmsish.client.connection_session import ConnectionSession, ControlLink
 from jmsish.client.links import OUTCOMES
 from jmsish.client.operations import Interrupted, Procedure
+from jmsish.codec.conditions import PeerLimitError
 from jmsish.codec.termini import Source, Target
 from jmsish.destination import Destination, TemporaryQueue, TemporaryTopic
-from jmsish.errors import IllegalStateError, InvalidDestinationError
+from jmsish.errors import IllegalStateError, InvalidDestinationError, ResourceAllocationError
 from jmsish.profiles.profile import TEMPORARY
 from jmsish.types import Described, Symbol, ULong
 
@@ -61,6 +62,9 @@ class TemporaryDestinations:
                 return self.current((yield from self._create_node(topic)))
             except Interrupted:
                 continue
+            except PeerLimitError as error:
+                text = f"cannot create a temporary destination: {error}"
+                raise ResourceAllocationError(text, scope="connection") from error
 
     def _create_node(self, topic: bool) -> Procedure[Destination]:
         destination_class = TemporaryTopic if topic else TemporaryQueue

@@ -171,7 +171,9 @@ class Engine(Endpoint):
         self.announced_message_size: int | None = None  # If set, incoming links announce this instead of their limit.
         self.remote: Open | None = None
         self.error: AmqpError | None = None
-        self.max_frame_out = self.max_frame_in = MIN_MAX_FRAME_SIZE  # Until the peer's open arrives (Part 2, 2.4.1).
+        self.max_frame_out = MIN_MAX_FRAME_SIZE  # Until the peer's open arrives (Part 2, 2.4.1).
+        # A server may have read our limit before it answers. RabbitMQ's open exceeds 512 bytes with a long node name.
+        self.max_frame_in = MIN_MAX_FRAME_SIZE if server else max_frame_size
         self.sessions: dict[int, EngineSession] = {}
         self.remote_sessions: dict[int, EngineSession] = {}
         self.awaiting_begin: list[tuple[int, EngineSession]] = []  # Unanswered begins and their channels, oldest first.

@@ -1,4 +1,4 @@
-"""Limits on the resources that one peer can consume. They apply to clients and brokers alike."""
+"""Limits on the resources that one peer can consume. The defaults are chosen for a broker."""
 
 from __future__ import annotations
 
