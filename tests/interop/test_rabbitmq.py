@@ -73,6 +73,61 @@ def test_max_redeliveries_dead_letters(server, queue):
     assert drain_queue(server.url, queue, 1) == ["bad"]
 
 
+def reject_into(server, target, bodies):
+    """Make dead letters that have each failed four times in a quorum queue. Equal bodies give identical messages."""
+    source = uuid.uuid4().hex
+    server.declare_queue(
+        source, queue_type="quorum", delivery_limit=3, dead_letter_exchange="", dead_letter_routing_key=target
+    )
+    with jmsish.connect(server.url, prefetch=0) as connection:
+        session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
+        producer = session.create_producer(source)
+        producer.disable_message_id = producer.disable_message_timestamp = True
+        consumer = session.create_consumer(source)
+        for body in bodies:
+            producer.send(body)
+            for _ in range(4):
+                assert consumer.receive(timeout=TIMEOUT).body == body
+                session.recover()
+
+
+@on_brokers(*RABBITMQ)
+def test_max_redeliveries_applies_again_in_a_second_work_queue(server, queue):
+    second = uuid.uuid4().hex
+    server.declare_queue(second, dead_letter_exchange="", dead_letter_routing_key=queue.name)
+    reject_into(server, second, ["bad", "bad", "good"])
+    with jmsish.connect(server.url, max_redeliveries=2, redelivery_outcome="rejected", prefetch=0) as connection:
+        session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
+        consumer = session.create_consumer(second)
+        for _ in range(6):
+            assert consumer.receive(timeout=TIMEOUT).body == "bad"
+            session.recover()
+        assert consumer.receive(timeout=TIMEOUT).body == "good"
+    assert drain_queue(server.url, queue, 2) == ["bad", "bad"]
+
+
+@on_brokers(*RABBITMQ)
+def test_reading_dead_letters_with_max_redeliveries_deletes_none(server, queue):
+    bodies = ["same"] * 3
+    reject_into(server, queue.name, bodies)
+    for _ in range(4):
+        with jmsish.connect(server.url, max_redeliveries=0) as connection:
+            session = connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT)
+            assert drain(session.create_consumer(queue), 3) == bodies
+
+
+@rabbitmq
+def test_long_cluster_name_does_not_prevent_connecting(server, queue):
+    """Names as long as those under Kubernetes take RabbitMQ's open frame beyond 512 bytes."""
+    original = server.manage("GET", "cluster-name")
+    server.manage("PUT", "cluster-name", {"name": f"rabbit@{'payments-rabbitmq.' * 8}svc.cluster.local"})
+    try:
+        fill(server.url, queue, ["order"])
+    finally:
+        server.manage("PUT", "cluster-name", original)
+    assert drain_queue(server.url, queue, 1) == ["order"]
+
+
 @rabbitmq
 def test_poison_message_does_not_harm_a_full_prefetch_buffer(server, connection, queue):
     """The client prefetches from RabbitMQ only after it has acknowledged some messages."""

@@ -12,7 +12,7 @@ from hashlib import blake2b
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
-from jmsish.client.vendors.rabbitmq.deaths import is_exempt_dead_letter
+from jmsish.client.vendors.rabbitmq.deaths import is_dead_letter, is_exempt_dead_letter
 from jmsish.client.vendors.rabbitmq.delay import has_just_waited
 from jmsish.client.vendors.rabbitmq.returns import counted_release
 from jmsish.client.vendors.rabbitmq.streams import StreamPosition, is_stream, offset_of
@@ -33,7 +33,7 @@ fifths of the messages that were ahead of it, so the message reaches the head of
 """
 
 MAX_TRACKED_FAILURES = 1024
-"""The most messages that a `FailureCounter` tracks.
+"""The most messages that a `FailureCounter` or a `DeadLetterAttempts` tracks.
 
 A limit is needed because a returned message may go to another consumer, and its entry is then never removed by `pop`.
 """
@@ -54,6 +54,7 @@ class AvoidReleases(Requeue):
         self._failed_count = 0
         """How many of the consumer's `delivered_count` ended in a failure."""
         self._returned = FailureCounter()
+        self._dead_letters = DeadLetterAttempts()
 
     def on_attached(self, link: Link) -> None:
         self.reads_stream = is_stream(link)
@@ -71,7 +72,8 @@ class AvoidReleases(Requeue):
 
     def is_exempt(self, message: ReceivedMessage, limit: int) -> bool:
         address = self.consumer.queue_address or self.consumer.address
-        return super().is_exempt(message, limit) or is_exempt_dead_letter(message, address, limit, self._failed_count)
+        failures = self._dead_letters.count_failures(message)
+        return super().is_exempt(message, limit) or is_exempt_dead_letter(message, address, limit, failures)
 
     def recover(self, failed: list[Delivery]) -> Procedure[None]:
         returned: list[Delivery] = []
@@ -125,6 +127,8 @@ class AvoidReleases(Requeue):
             if self.consumer.resume_point is None:  # The attach did not show that this is a stream.
                 self.consumer.resume_point = StreamPosition()
             self.consumer.resume_point.on_received(delivery, offset)
+        if self.consumer.session.connection.options.max_redeliveries is not None and is_dead_letter(message):
+            self._dead_letters.record(message)
         header = message.prefix.header
         if header.first_acquirer or header.delivery_count or not was_acquired_before(delivery.payload):
             return None
@@ -188,6 +192,27 @@ class FailureCounter:
         except DecodeError:
             return 0  # The error is reported when the message reaches the front of the buffer.
         return max(count, broker_count) if count else 0
+
+
+class DeadLetterAttempts:
+    """Tells a dead letter's failures in one consumer from those that it has brought from another queue."""
+
+    def __init__(self) -> None:
+        self._attempts: dict[bytes, tuple[int, int]] = {}
+        """The number of attempts at each recent message, and its delivery count at the first of them."""
+
+    def record(self, message: ReceivedMessage) -> None:
+        """Count an attempt at a message that is about to be delivered to the application."""
+        key = _fingerprint(message.payload)
+        attempts, first_count = self._attempts.pop(key, (0, message.prefix.header.delivery_count))
+        self._attempts[key] = (attempts + 1, first_count)
+        if len(self._attempts) > MAX_TRACKED_FAILURES:
+            del self._attempts[next(iter(self._attempts))]
+
+    def count_failures(self, message: ReceivedMessage) -> int:
+        attempts, first_count = self._attempts.get(_fingerprint(message.payload), (0, 0))
+        # An attempt that did not raise the delivery count ended in a release, or was at another, identical message.
+        return min(attempts, message.prefix.header.delivery_count - first_count)
 
 
 def _fingerprint(payload: bytes) -> bytes:
