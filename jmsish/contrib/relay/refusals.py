@@ -36,6 +36,12 @@ def is_unsendable(error: SendError) -> bool:
     )
 
 
+def may_refuse_delay(error: SendError) -> bool:
+    """Return whether an error is how a link or a queue says that it takes no delayed messages."""
+    is_of_queue = getattr(error, "condition", None) == conditions.PRECONDITION_FAILED
+    return is_of_queue or isinstance(error, UnsupportedFeatureError)
+
+
 def may_have_ended_connection(error: SendError | None) -> bool:
     """Return whether the broker has closed the connection as it would for a message that is too large."""
     if not isinstance(error, JMSError) or error.scope != "connection":

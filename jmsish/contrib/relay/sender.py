@@ -25,7 +25,7 @@ from jmsish.app.settings import ConnectionSettings
 from jmsish.app.unrouted_sends import UnroutedSends
 from jmsish.client.errors import is_unheard
 from jmsish.client.links import DELAYED_DELIVERY
-from jmsish.contrib.relay.refusals import SEND_ERRORS, Refusals, SendError, is_unsendable
+from jmsish.contrib.relay.refusals import SEND_ERRORS, Refusals, SendError, is_unsendable, may_refuse_delay
 from jmsish.contrib.rows import read_delivery_time, send_row
 from jmsish.contrib.storage import Row, Selection, describe_error, now_milliseconds
 from jmsish.errors import JMSError, OperationTimeoutError, UnsupportedFeatureError
@@ -96,6 +96,7 @@ class RowSender:
         self._unbatched: set[object] = set()  # the identities of the rows of a batch that failed
         # For each destination, the identity of the row whose last try seems to have ended the connection by its size.
         self._maybe_oversized: dict[str, object] = {}
+        self._read_at = 0  # when rows were last read, in milliseconds since the epoch
 
     def _now(self) -> float:
         return self._source.clock.now()
@@ -132,12 +133,14 @@ class RowSender:
         if not rows:
             return rows
         core = self.connection.get()._core
+        self._read_at = now_milliseconds()
         if DELAY not in missing_at(core.profile, [DELAYED_DELIVERY] if core.offers(DELAYED_DELIVERY) else []):
             return rows
         return [row for row in rows if not self._record_early(row)]
 
     def _record_early(self, row: Row) -> bool:
-        if is_early := (due := read_delivery_time(row)) > now_milliseconds():
+        # A row that has become due since it was read may still have been sent with a delay.
+        if is_early := (due := read_delivery_time(row)) > self._read_at:
             self._source.unrecorded.early.append((row, due))
         return is_early
 
@@ -222,11 +225,10 @@ class RowSender:
 
     def _record_unsendable(self, row: Row, error: SendError) -> bool:
         """Record a row as unsendable, and return True, if its error proves that. The row must have been sent alone."""
-        if isinstance(error, UnsupportedFeatureError):
-            if not self.connection.is_connected:
-                return False  # without a link, the client cannot see the features that the broker offers on it
-            if self._record_early(row):  # some brokers say only on each link whether they have delays
-                return True
+        if isinstance(error, UnsupportedFeatureError) and not self.connection.is_connected:
+            return False  # without a link, the client cannot see the features that the broker offers on it
+        if may_refuse_delay(error) and self._record_early(row):
+            return True
         if isinstance(error, JMSError) and not is_unsendable(error):
             if error.scope == "connection" or not self.connection.is_connected:
                 return False

@@ -7,6 +7,7 @@ import pytest
 import jmsish
 from jmsish.contrib import decode_row, delayed_rows
 from jmsish.contrib.relay import group_sender, housekeeping, loop, sender
+from jmsish.contrib.rows import send_row
 from tests.support.app import TIMEOUT, take, take_bodies, wait_for
 from tests.support.scenarios.outbox.relay_scenarios import NUMBERS, intercept
 
@@ -153,3 +154,32 @@ class DelayScenarios:
         with intercept(project.relay(broker.url), "delay_rows", lambda delay, rows, ids: rows and 1 / 0):
             wait_for(lambda: not project.stored_rows())
         assert broker.queue("reminders").depth == 1
+
+    @both_orders
+    def test_row_for_a_queue_without_delays_holds_up_no_other(self, project, broker, advance, order):
+        broker.declare_queue("reminders", delayed_delivery=False)
+        project.send("reminders", "a", "b", delivery_delay=HOUR)
+        project.send("reminders", "now")
+        with project.relay(broker.url, order=order):
+            assert take_bodies(broker.url, "reminders") == ["now"]
+            wait_for(lambda: count_delayed(project) == 2)
+            advance(HOUR)
+            assert take_bodies(broker.url, "reminders", 2) == ["a", "b"]
+
+    @both_orders
+    def test_row_that_becomes_due_during_its_refusal_is_sent(self, project, advance, monkeypatch, order):
+        def send_slowly(*arguments):
+            try:
+                send_row(*arguments)
+            finally:
+                advance(HOUR)
+
+        for module in (sender, group_sender):
+            monkeypatch.setattr(module, "send_row", send_slowly)
+        project.send("reminders", "a", delivery_delay=HOUR)
+        # This profile looks for delays on each link, where this broker offers none.
+        with jmsish.EmbeddedBroker(profile="qpidd") as broker:
+            queue = broker.declare_queue("reminders")
+            with project.relay(broker.url, profile="broker-j", order=order) as relay:
+                wait_for(lambda: relay.health.sent or relay.health.set_aside)
+            assert queue.depth == 1
