@@ -116,12 +116,24 @@ def is_table_out_of_reach(error: BaseException) -> bool:
 
 
 def iterate_causes(error: BaseException | None) -> Iterator[BaseException]:
-    """Yield an error and what led to it. A failed rollback, for example, hides the error that caused the rollback."""
+    """Yield an error and what led to it, including the members of an exception group.
+
+    A failed rollback, for example, hides the error that caused the rollback.
+    """
     seen = set()
-    while error is not None and id(error) not in seen:
+    waiting = [error]
+    while waiting:
+        error = waiting.pop()
+        if error is None or id(error) in seen:
+            continue
         seen.add(id(error))
         yield error
-        error = error.__cause__ or error.__context__
+        waiting.append(error.__cause__ or error.__context__)
+        # The class is a built-in only from Python 3.11.
+        if any(cls.__name__ == "ExceptionGroup" for cls in type(error).__mro__):
+            members = reversed(getattr(error, "exceptions", ()))
+            # With either of these, the handler has already said what its error means.
+            waiting += [each for each in members if not isinstance(each, (DeadLetter, DependencyDown))]
 
 
 def _is_server_fault(error: BaseException) -> bool:
