@@ -3,18 +3,21 @@
 A session does not flush when it is closed or emptied, nor when the connection that it was given commits. Its earlier
 statements may commit all the same. The events here insert a pending row at those moments, so that it is kept or rolled
 back exactly as if ``send`` had inserted it.
+
+A send on the same transaction's ``Session`` or ``Connection``, as from a flush listener, must not overtake those rows.
+It inserts them first. If a flush has already taken them, it joins the last one instead.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
-from sqlalchemy import Connection, NestedTransaction, Table, event
-from sqlalchemy.orm import Session, object_session, registry
+from sqlalchemy import Connection, Engine, NestedTransaction, Table, event
+from sqlalchemy.orm import Session, SessionTransaction, object_session, registry
 from sqlalchemy.util.concurrency import in_greenlet
 
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
@@ -23,7 +26,8 @@ from jmsish.contrib.storage import describe_error
 
 _log = logging.getLogger("jmsish.app")
 
-_watched_sessions: WeakSet[Session] = WeakSet()
+# Each session's latest row of each class. Searching `session.new` at every send would slow down a large flush.
+_by_session: WeakKeyDictionary[Session, WeakValueDictionary[type, PendingRow]] = WeakKeyDictionary()
 _bulk_sessions: WeakSet[Session] = WeakSet()
 # The rows of the sessions that are bound to a connection, each with the savepoint in which it was sent.
 _by_connection: WeakKeyDictionary[Connection, dict[PendingRow, NestedTransaction | None]] = WeakKeyDictionary()
@@ -40,11 +44,15 @@ class PendingRow:
     inserts: Inserts
 
     def __init__(self, values: Sequence[dict[str, Any]], outbox: str | None) -> None:
-        self.values = values
+        self.values = list(values)
         self.outbox = outbox
         self.is_pending = True
         for name, value in values[0].items():
             setattr(self, name, value)
+
+    @property
+    def bind_arguments(self) -> dict[str, Any]:
+        return {"mapper": type(self), "clause": self.inserts.plain}
 
     def insert(self, connection: Connection, start: int = 0) -> None:
         """Insert the rows from index ``start`` on, without the ORM."""
@@ -64,9 +72,10 @@ def map_row_class(table: Table) -> type[PendingRow]:
 def add_row(session: Session, row: PendingRow, bind: object) -> None:
     """Add a row to a session. ``bind`` is the engine or connection that the session will use for it."""
     session.add(row)
-    if session not in _watched_sessions:
-        _watched_sessions.add(session)
+    if session not in _by_session:
+        _by_session[session] = WeakValueDictionary()
         event.listen(session, "pending_to_transient", _on_expunge)
+    _by_session[session][type(row)] = row
     if isinstance(bind, Connection):
         if bind not in _by_connection:
             event.listen(bind, "commit", partial(_on_end, is_kept=True))
@@ -77,6 +86,53 @@ def add_row(session: Session, row: PendingRow, bind: object) -> None:
         wake_on_commit(bind, row.outbox)  # during the commit, it would be too late to add a listener
     if len(row.values) > 1:
         _bypass_orm(session)
+
+
+def find_sessions(db: Session | Connection) -> list[Session]:
+    """Return the sessions that may have pending rows, and share the transaction of ``db``."""
+    if isinstance(db, Session):
+        return [db] if _by_session.get(db) else []
+    # `keyrefs` makes a copy, which other threads cannot change.
+    sessions = [session for reference in _by_session.keyrefs() if (session := reference()) is not None]
+    return [each for each in sessions if each.bind is db or db in _read_connections(each.get_transaction())]
+
+
+def is_writing(session: Session) -> bool:
+    """Return whether a flush has chosen its objects, and is executing their statements. No public call says so."""
+    return session._warn_on_events
+
+
+def keep_order(
+    session: Session, bind: Engine | Connection, outbox: str | None, values: Sequence[dict[str, Any]]
+) -> bool:
+    """Keep new rows from overtaking a session's pending ones. Return False if the caller must still insert them."""
+    for latest in list(_by_session[session].values()):
+        if not latest.is_pending or latest.outbox != outbox:
+            continue
+        connection = session.connection(latest.bind_arguments)
+        if connection.engine is not bind.engine or not _shares_savepoint(session, connection, latest):
+            continue
+        if is_writing(session):
+            latest.values += values
+            return True
+        for row in session.new:
+            if type(row) is type(latest) and row.is_pending and _shares_savepoint(session, connection, row):
+                _insert_and_expunge(session, row)
+    return False
+
+
+def _shares_savepoint(session: Session, connection: Connection, row: PendingRow) -> bool:
+    """Return False in a savepoint that began on the connection after a row's send. Its rollback must spare the row."""
+    current = connection.get_nested_transaction()
+    if current is None or current is _by_connection.get(connection, {}).get(row):
+        return True
+    own = _read_connections(session.get_nested_transaction() or session.get_transaction())
+    return connection in own and own[connection][1] is current
+
+
+def _read_connections(transaction: SessionTransaction | None) -> Mapping[Any, Any]:
+    """Return a session's connections, each with its transaction at index 1. The public call would open one."""
+    return {} if transaction is None else transaction._connections
 
 
 def discard_rows(session: Session) -> None:
@@ -102,20 +158,24 @@ def _insert_ahead(session: Session, *_: object) -> None:
     while rows and len(rows[-1].values) == 1:
         rows.pop()
     for row in rows:
-        _insert_in_session(session, row)
-        row.is_pending = False
-        session.expunge(row)
+        _insert_and_expunge(session, row)
+
+
+def _insert_and_expunge(session: Session, row: PendingRow) -> None:
+    _insert_in_session(session, row)
+    row.is_pending = False
+    session.expunge(row)
 
 
 def _insert_in_session(session: Session, row: PendingRow) -> None:
-    connection = session.connection({"mapper": type(row), "clause": row.inserts.plain})
+    connection = session.connection(row.bind_arguments)
     row.insert(connection)
     wake_on_commit(connection, row.outbox)
 
 
 def _after_insert(_mapper: object, connection: Connection, row: PendingRow) -> None:
     row.is_pending = False
-    # There are more rows only if another task has called send_many while this flush was beginning.
+    # There are more rows if a listener has sent some, or another task has called send_many as this flush began.
     row.insert(connection, start=1)
     wake_on_commit(connection, row.outbox)
 

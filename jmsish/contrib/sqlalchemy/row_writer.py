@@ -7,14 +7,22 @@ from collections.abc import Mapping, Sequence
 from functools import cache, cached_property
 from typing import Any
 
-from sqlalchemy import URL, Connection, CursorResult, Engine, Insert, MetaData
+from sqlalchemy import URL, Connection, CursorResult, Engine, Insert, MetaData, __version__
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
+from sqlalchemy.util.concurrency import in_greenlet
 
 from jmsish.contrib.sqlalchemy import tables
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
 from jmsish.contrib.sqlalchemy.inserts import INSERTS
-from jmsish.contrib.sqlalchemy.pending_rows import PendingRow, add_row, map_row_class
+from jmsish.contrib.sqlalchemy.pending_rows import (
+    PendingRow,
+    add_row,
+    find_sessions,
+    is_writing,
+    keep_order,
+    map_row_class,
+)
 from jmsish.contrib.sqlalchemy.storage import outbox_name, read_schema
 
 _Bind = Engine | Connection
@@ -34,7 +42,10 @@ class RowWriter:
         self._options = {"schema_translate_map": {None: self._schema}} if self._schema else {}
 
     def insert(self, db: Session | Connection, rows: Sequence[dict[str, Any]]) -> None:
-        """Insert rows now."""
+        """Insert rows now, but after the transaction's pending rows."""
+        for session in find_sessions(db):
+            if not _will_autoflush(db) and keep_order(session, self._find_bind(db), self._name, rows):
+                return
         if len(rows) == 1:
             self._execute(db, INSERTS.plain, rows[0])
             return
@@ -58,6 +69,10 @@ class RowWriter:
 
     def add(self, session: Session, rows: Sequence[dict[str, Any]]) -> None:
         """Have rows inserted when the session flushes, or else before its transaction ends."""
+        # The caller is a listener, and the flush takes no more objects.
+        if is_writing(session) and in_greenlet():
+            self.insert(session, rows)
+            return
         bind = self._choose_bind(session) or _read_binds(session).get(tables.outbox)
         if bind is not None:
             session.bind_mapper(self._own_class, bind)
@@ -92,6 +107,11 @@ class RowWriter:
         own, other = self._engine, bind.engine
         is_same_database = other.pool is own.pool or _locate(other.url) == _locate(own.url)
         return other is own, is_same_database, is_same_database and outbox_name(bind) == outbox_name(own)
+
+
+def _will_autoflush(db: Session | Connection) -> bool:
+    """Return whether an insert flushes the pending rows anyway, as it does from SQLAlchemy 2.1."""
+    return isinstance(db, Session) and db.autoflush and not db._flushing and not __version__.startswith("2.0.")
 
 
 def _locate(url: URL) -> tuple[object, ...]:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import closing, suppress
+from types import SimpleNamespace
 
 import pytest
 import sqlalchemy
@@ -9,10 +10,12 @@ from sqlalchemy import event, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
+import jmsish
 from jmsish.contrib.sqlalchemy import Outbox
 from tests.support.app import TIMEOUT, wait_for
 from tests.support.scenarios.outbox.bulk_scenarios import read_bodies
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
+from tests.support.scenarios.outbox.server_fault_scenarios import OUTAGES, cause_error
 
 INSERT = text("INSERT INTO effects VALUES ('a')")
 OUTSIDE = "outside the inbox's transaction"
@@ -34,6 +37,19 @@ class OtherBase(DeclarativeBase):
 class OtherEffect(OtherBase):
     __tablename__ = "effects"
     name: Mapped[str] = mapped_column(sqlalchemy.String(50), primary_key=True)
+
+
+def map_early_model():
+    """Return a new model that a flush writes before the outbox's rows, because it goes by the module's name."""
+
+    class EarlyBase(DeclarativeBase):
+        pass
+
+    class Early(EarlyBase):
+        __module__ = "app"
+        __table__ = Effect.__table__
+
+    return Early
 
 
 def handle(project, broker, inbox, work, messages=1, **options):
@@ -299,6 +315,111 @@ class AsyncSessionScenarios:
 
         project.run(main())
         assert read_bodies(project) == [*"abcde"]
+
+    @pytest.mark.parametrize("moment", ["before_flush", "after_insert", "after_flush"])
+    @pytest.mark.parametrize("through", ["connection", "session", "async session"])
+    def test_send_from_a_flush_listener_keeps_its_place(self, project, moment, through):
+        model = map_early_model()
+
+        async def main():
+            def send(*_):
+                session = db.sync_session
+                target = {"connection": session.connection(), "session": session, "async session": db}[through]
+                project.outbox.send(target, "orders", "c")
+                project.outbox.send_many(target, "orders", ["d", "e"])
+
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                event.listen(model if moment == "after_insert" else db.sync_session, moment, send, once=True)
+                async with db.begin_nested():
+                    project.outbox.send(db, "orders", "a")
+                    project.outbox.send(db, "orders", "b")
+                    db.add(model(name="a"))
+                project.outbox.send(db, "orders", "f")
+
+        project.run(main())
+        assert read_bodies(project) == [*"abcdef"]
+
+    @pytest.mark.parametrize("through", ["connection", "session", "session without autoflush"])
+    def test_send_through_run_sync_keeps_its_place(self, project, through):
+        async def main():
+            async with AsyncSession(project.app_engine, autoflush=through == "session") as db, db.begin():
+                target = await db.connection() if through == "connection" else db
+                project.outbox.send(db, "orders", "a")
+                await target.run_sync(project.outbox.send, "orders", "b")
+                project.outbox.send(db, "orders", "c")
+
+        project.run(main())
+        assert read_bodies(project) == [*"abc"]
+
+    @pytest.mark.parametrize("moment", ["before_flush", "after_insert"])
+    def test_listeners_savepoint_undoes_only_its_own_send(self, project, moment):
+        model = map_early_model()
+
+        async def main():
+            def send(*_):
+                connection = db.sync_session.connection()
+                with connection.begin_nested() as savepoint:
+                    project.outbox.send(connection, "orders", "undone")
+                    savepoint.rollback()
+
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                event.listen(model if moment == "after_insert" else db.sync_session, moment, send, once=True)
+                project.outbox.send(db, "orders", "kept")
+                db.add(model(name="a"))
+
+        project.run(main())
+        assert read_bodies(project) == ["kept"]
+
+    def test_sends_without_a_listener_are_left_to_the_flush(self, project):
+        tables = []
+
+        @event.listens_for(project.app_engine.sync_engine, "before_execute")
+        def record(connection, statement, *_):
+            tables.append(statement.table.name)
+
+        async def main():
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                for body in "abc":
+                    project.outbox.send(db, "orders", body)
+                db.add(map_early_model()(name="a"))
+
+        project.run(main())
+        # Without RETURNING, the ORM inserts each row alone.
+        count = 1 if project.engine.dialect.insert_returning else 3
+        assert tables == ["effects", *["jmsish_outbox"] * count]
+
+    @pytest.mark.skipif(not hasattr(asyncio, "TaskGroup"), reason="needs Python 3.11")
+    @pytest.mark.parametrize("case", ["alone", "beside another error", "given up"])
+    def test_full_database_in_a_task_group_pauses(self, project, broker, case):
+        faults = OUTAGES[project.vendor][:1]
+
+        async def fill(db):
+            try:
+                await db.run_sync(
+                    lambda inner: cause_error(project, SimpleNamespace(state={"db": inner}), *faults.pop())
+                )
+            except Exception as error:
+                if case == "given up":
+                    raise jmsish.DeadLetter("too large") from error
+                raise
+
+        async def fail_when_cancelled():
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            raise KeyError
+
+        async def work(message, context):
+            if faults:
+                async with asyncio.TaskGroup() as group:
+                    if case == "beside another error":
+                        group.create_task(fail_when_cancelled())
+                    group.create_task(fill(context.state["db"]))
+
+        worker = project.worker(broker.url)
+        worker.listener("orders", middleware=[project.inbox], max_attempts=1, backoff=0)(work)
+        publish(broker, "orders", "a")
+        health = run_until(worker, 1)
+        assert (health.paused, health.dead_lettered) == ((0, 1) if case == "given up" else (1, 0))
 
     @pytest.mark.parametrize("fails", [False, True])
     def test_send_in_a_savepoint_of_the_connection(self, project, fails):
