@@ -104,7 +104,7 @@ def create_engine(
     random_id = f"{name}:{uuid.uuid4().hex[-16:]}" if name else f"jmsish:{uuid.uuid4()}"
     max_frame_size = min(options.max_frame_size, STREAM_FRAME) if streams else options.max_frame_size
     frame_timeout = 60 * max(max_frame_size / _MIN_BYTES_PER_MINUTE, 1)
-    return engine_class()(
+    engine = engine_class()(
         server=False,
         backend=load_backend(options.engine),
         container_id=container_id or random_id,
@@ -125,6 +125,8 @@ def create_engine(
         },
         sasl=sasl_client(target, secrets, ssl_context),
     )
+    engine.raises_unexpected_errors = True
+    return engine
 
 
 def engine_factory(

@@ -129,6 +129,8 @@ class Engine(Endpoint):
     """A large disposition that is being reported in batches. Input is buffered until it is finished."""
     input_paused = False
     """Set by the owner while it does not read from the peer, which suspends the idle and frame timeouts."""
+    raises_unexpected_errors = False
+    """Set by an owner that reads in the application's thread, where an exception may come from a signal handler."""
 
     def __init__(
         self,
@@ -514,7 +516,7 @@ class Engine(Endpoint):
     # Input
 
     def receive(self, data: bytes) -> None:
-        """Process bytes from the peer, split at any point. Errors are reported as events, never raised."""
+        """Process bytes from the peer, split at any point. Invalid input is reported as events, never raised."""
         if self.input_closed or not data:
             return
         self._heartbeat.read = True
@@ -538,7 +540,10 @@ class Engine(Endpoint):
         except ProtocolError as error:
             self.fail(error.condition, error.description)
             return
-        except Exception as error:  # A bug in the engine must affect only this connection.
+        except Exception as error:
+            if self.raises_unexpected_errors:
+                raise
+            # A bug in the engine must affect only this connection.
             self._log.exception("an internal error in the protocol engine closed a connection")
             self.fail(INTERNAL_ERROR, f"{type(error).__name__}: {error}")
             return
