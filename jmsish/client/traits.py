@@ -27,6 +27,8 @@ class Traits:
     """Returns the profile with the features that the client itself provides under these options."""
     allows_one_session: bool = False
     """The broker closes a connection that begins a second session."""
+    delays_end_response: bool = False
+    """The broker can hold its response to an end for two seconds, unless it reads another frame."""
     answers_pipelined_close: bool = True
     """The broker responds properly to an attach or begin that arrives together with its detach or end."""
 

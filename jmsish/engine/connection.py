@@ -299,10 +299,15 @@ class Engine(Endpoint):
         except ProtocolError as error:
             self.fail(error.condition, error.description)
             return None
-        if due and not self.out and not self.unflushed:
+        if due:
+            self.send_heartbeat()
+        return deadline
+
+    def send_heartbeat(self) -> None:
+        """Write an empty frame, unless other output is waiting or the connection is closed."""
+        if not (self.out or self.unflushed or self.output_closed):
             self.out.append(EMPTY_FRAME)
             self.out_size += len(EMPTY_FRAME)
-        return deadline
 
     def closed_reason(self, default: str) -> str:
         """Explain why nothing can be written, or return ``default`` if the connection is not the cause."""

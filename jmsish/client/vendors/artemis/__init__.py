@@ -67,6 +67,7 @@ VENDOR = Vendor(
     order_keeper=ArtemisOrder,
     on_tick=_wake_for_idle_consumers,
     queue_admin=ArtemisAdmin,
+    delays_end_response=True,  # Seen in 2.40, 2.56 and 2.58.
     answers_pipelined_close=False,
     closes_without_release=True,
     limits_deliveries=True,
