@@ -146,6 +146,10 @@ class StoredQueue(Queue):
         return bool(self.id)
 
     @property
+    def unsynced(self) -> int:
+        return self._reserved_count
+
+    @property
     def memory_size(self) -> int:
         return self.size - self._stored_size + (self.depth - self._stored_count) * MESSAGE_OVERHEAD
 
@@ -359,7 +363,7 @@ class StoredQueue(Queue):
                 self.delete_record(arrival.history)
             else:
                 self.forget_record(arrival.history)
-        destination._unblock_producers()
+        destination.unblock_producers()
 
     def enqueue(self, arrival: Arrival) -> None:
         arrival = self._store(arrival, scheduled=False)

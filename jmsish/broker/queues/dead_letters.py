@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from jmsish.broker.common.annotations import annotated, reset_header, rewrite_head
 from jmsish.broker.queues.entries import Arrival, History
+from jmsish.broker.queues.message_parser import to_group
 from jmsish.codec.message import bare_offset, message_annotations_at, split_header
 from jmsish.codec.message.sections import read_expiry_and_group, without_expiry
 from jmsish.codec.states import AmqpError
@@ -75,17 +76,16 @@ def dead_letter(
         annotations[Symbol(TOPIC)], annotations[Symbol(EXCHANGE)] = topic
     if error is not None:
         annotations[Symbol(ERROR)] = str(error)[:MAX_ERROR_CHARS]
-    expiry = _expiry_of(payload, history)
+    stated_expiry, group_id, sequence = read_expiry_and_group(payload, bare_offset(payload)) or (None, None, None)
+    expiry = _expiry_of(stated_expiry, history)
     if expiry is not None:
         annotations[Symbol(EXPIRY)] = Timestamp(expiry)
     encoded = rewrite_head(payload, lambda head: annotated(without_expiry(reset_header(head)), annotations))
-    return Arrival(encoded, message.priority)
+    return Arrival(encoded, message.priority, group=to_group(group_id, sequence))
 
 
-def _expiry_of(payload: bytes, history: History) -> int | None:
+def _expiry_of(expiry: object, history: History) -> int | None:
     """Return the expiry in epoch milliseconds: the sender's absolute time, or else the one derived from the ttl."""
-    fields = read_expiry_and_group(payload, bare_offset(payload))
-    expiry = None if fields is None else fields[0]
     if isinstance(expiry, int) and expiry > 0:
         return int(expiry)
     return round(history.expires * 1000) if history.expires else None

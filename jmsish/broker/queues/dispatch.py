@@ -262,6 +262,10 @@ def serve(queue: Queue, now: float, budget: int = SCAN_BUDGET) -> None:
     rotation = queue.rotation
     if rotation is None:
         return
+    if queue.draining:
+        # An earlier scan must not hold up a drain: the queue may be empty by now, or serve another consumer alone.
+        for consumer in queue.draining:
+            consumer.searching = False
     if rotation.stale:
         _choose_exclusive(queue, rotation)
     if queue.has_new_messages:
@@ -288,6 +292,8 @@ def _choose_exclusive(queue: Queue, rotation: Rotation) -> None:
             # If there was no active consumer, any session may hold messages. Store the rotation as a placeholder that
             # matches no session, so that the new consumer waits until no message is acquired.
             queue.handover_from = rotation if previous is None else previous.session
+        if queue.groups is not None:
+            queue.groups.release_except(chosen)
     elif queue.handover_from is not None:
         queue.handover_from = None
     if chosen is not None or not queue.settings.exclusive_consumer:

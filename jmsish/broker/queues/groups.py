@@ -127,6 +127,12 @@ def compact(heap: list[Position], queue: Queue) -> None:
         heapify(heap)
 
 
+def _drop_outdated(heap: list[tuple[Position, int, Group]], holder: object) -> None:
+    """Keep only the latest offer of each group in a holder's heap."""
+    heap[:] = {item for item in heap if item[2].offered == item[0] and item[2].offered_to is holder}
+    heapify(heap)
+
+
 Reader = Callable[[bytes], "tuple[str, bool] | None"]
 """Returns a message's group name and whether the message closes the group, or None if it has no group."""
 
@@ -150,18 +156,21 @@ def group_reader(key: str) -> Reader | None:
 class Groups:
     """The groups of one queue."""
 
-    __slots__ = ("_count", "_heads", "_idle", "_queue", "_size", "by_id", "owned")
+    __slots__ = ("_count", "_forgotten", "_heads", "_idle", "_queue", "_size", "by_id", "owned")
 
     def __init__(self, queue: Queue) -> None:
         self._queue = queue
         self._count = 0
         self._size = 0
+        self._forgotten = 0
+        """How many groups have been forgotten since all heaps were last pruned."""
         self.by_id: dict[str, Group] = {}
         self.owned: dict[Consumer, dict[Group, None]] = {}
         self._heads: dict[object, list[tuple[Position, int, Group]]] = {}
         """For each holder, a heap of its groups, ordered by the position of each group's first available message.
 
-        Outdated items are removed only when they reach the top.
+        Outdated items are removed when they reach the top. Consumers with selectors never pop a heap, so the heaps are
+        also pruned from time to time.
         """
         self._idle: dict[Group, None] = {}
         """Owned groups without messages, oldest first."""
@@ -178,9 +187,27 @@ class Groups:
         return group
 
     def _forget(self, group: Group) -> None:
-        if self.by_id.get(group.id) is group:
-            del self.by_id[group.id]
-            self._size -= GROUP_BYTES + getsizeof(group.id)
+        if self.by_id.get(group.id) is not group:
+            return
+        del self.by_id[group.id]
+        self._size -= GROUP_BYTES + getsizeof(group.id)
+        group.offered = None
+        while group.skipped_by:
+            search = group.skipped_by.pop().search
+            assert search is not None
+            search.forget(group)
+        self._forgotten += 1
+        if not self.by_id:
+            self._heads.clear()
+        elif self._forgotten > _MIN_COMPACT_SIZE + len(self.by_id):
+            self._prune_heaps()
+
+    def _prune_heaps(self) -> None:
+        self._forgotten = 0
+        for holder, heap in list(self._heads.items()):
+            _drop_outdated(heap, holder)
+            if not heap:
+                del self._heads[holder]
 
     @property
     def memory_size(self) -> int:
@@ -195,9 +222,16 @@ class Groups:
         for group in list(self.by_id.values()):
             if not (group.held or group.delays or group.first()):
                 self._mark_idle(group)
-        for heap in self._heads.values():
-            heap[:] = [item for item in heap if self.by_id.get(item[2].id) is item[2]]
-            heapify(heap)
+        self._prune_heaps()
+
+    def settings_changed(self) -> None:
+        """Apply a new ``group_window`` or ``sticky_groups`` to the existing groups."""
+        is_sticky = self._queue.settings.sticky_groups
+        for group in list(self.by_id.values()):
+            if group.owner is None or group.held or is_sticky:
+                self._offer(group)
+            else:
+                self._release(group, group.owner)
 
     # --- message events
 
@@ -268,7 +302,10 @@ class Groups:
 
     def _push_head(self, group: Group, holder: object, position: Position) -> None:
         group.offered, group.offered_to = position, holder
-        heappush(self._heads.setdefault(holder, []), (position, group.number, group))
+        heap = self._heads.setdefault(holder, [])
+        heappush(heap, (position, group.number, group))
+        if len(heap) > _MIN_COMPACT_SIZE + 2 * len(self.by_id):
+            _drop_outdated(heap, holder)
 
     # --- ownership
 
@@ -276,13 +313,23 @@ class Groups:
         """Release the groups of a departing consumer."""
         self._heads.pop(consumer, None)
         for group in list(self.owned.get(consumer, ())):
-            self._disown(group, consumer)
-            self._idle.pop(group, None)
-            if group.held or group.delays or group.first() is not None:
-                self._offer(group)
-            else:
-                self._forget(group)
+            self._release(group, consumer)
         self._queue.wake_if_waiting()
+
+    def release_except(self, active: Consumer | None) -> None:
+        """Release the groups of the consumers that stand by at an exclusive queue."""
+        for consumer, groups in list(self.owned.items()):
+            if consumer is not active:
+                for group in list(groups):
+                    self._release(group, consumer)
+
+    def _release(self, group: Group, owner: Consumer) -> None:
+        self._disown(group, owner)
+        self._idle.pop(group, None)
+        if group.held or group.delays or group.first() is not None:
+            self._offer(group)
+        else:
+            self._forget(group)
 
     def _disown(self, group: Group, consumer: Consumer) -> None:
         group.owner = None

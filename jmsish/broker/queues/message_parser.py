@@ -100,7 +100,7 @@ def _read_in_full(payload: bytes, bare: int, fields: ExpiryAndGroup, now: float)
     if header is not None:
         priority, ttl, count = min(header.priority, HIGHEST_PRIORITY), header.ttl or 0, header.delivery_count
     due = _delivery_time(annotations, now)
-    group = (name, sequence == LAST_SEQUENCE) if name and isinstance(name, str) else None
+    group = to_group(name, sequence) if name else None
     if not (ttl or count or due or expiry or group):
         _cache_prefix(payload[:bare], priority)
         return priority
@@ -111,6 +111,11 @@ def _read_in_full(payload: bytes, bare: int, fields: ExpiryAndGroup, now: float)
         expires = max(expires, expiry / 1000)
     history = History(count, expires) if expires or count else None
     return Arrival(payload, priority, history, due, group)
+
+
+def to_group(name: object, sequence: object) -> tuple[str, bool] | None:
+    """Return the group that a group-id names and whether the group-sequence closes it, or None without a group."""
+    return (name, sequence == LAST_SEQUENCE) if name and isinstance(name, str) else None
 
 
 def _delivery_time(annotations: dict[str, object], now: float) -> float:

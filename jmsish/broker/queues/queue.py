@@ -151,7 +151,8 @@ class Queue:
 
     def redirect_to(self, peer: Queue | None) -> None:
         self.peer = peer
-        self.change(self.settings)  # makes blocked producers recheck their destination
+        self._apply_settings(self.settings)
+        self.definition_changed()
 
     # --- overridden if the broker has a store; there, an entry's payload is empty until the stored body is loaded
 
@@ -159,6 +160,11 @@ class Queue:
     def is_stored(self) -> bool:
         """Whether persistent messages in this queue survive a restart."""
         return False
+
+    @property
+    def unsynced(self) -> int:
+        """The number of messages that count toward ``depth``, but are enqueued only once the store has written them."""
+        return 0
 
     @property
     def memory_size(self) -> int:
@@ -355,7 +361,9 @@ class Queue:
         """Replace the settings."""
         self._apply_settings(settings)
         self.definition_changed()
-        self._unblock_producers()
+        self.unblock_producers()
+        if self.groups is not None:
+            self.groups.settings_changed()
         if self.rotation is not None:
             self.rotation.stale = True
             self.wake_if_waiting()
@@ -446,6 +454,8 @@ class Queue:
             self._expire(entry)
         elif due > now:
             self._delay_redelivery(entry, history, due)
+            if self.handover_from and not self.acquired:
+                self.wake_if_waiting()
         else:
             if history.barred:
                 # The barred consumer may own the group, so the message leaves the group to stay deliverable.
@@ -503,9 +513,10 @@ class Queue:
         if self.handover_from and not self.acquired:
             self.wake_if_waiting()
         if self.blocked_producers and not self.is_full:
-            self._unblock_producers()
+            self.unblock_producers()
 
-    def _unblock_producers(self) -> None:
+    def unblock_producers(self) -> None:
+        """Make the blocked producers check their credit again. Those that still have no room block anew."""
         blocked, self.blocked_producers = self.blocked_producers, None
         for producer in blocked or ():
             producer.top_up()
@@ -550,14 +561,14 @@ class Queue:
             self.archive(entry)
             removed += 1
         if self.blocked_producers and not self.is_full:
-            self._unblock_producers()
+            self.unblock_producers()
         return removed
 
     def purge_delayed(self, numbers: Container[int] | None = None) -> int:
         """Remove all delayed messages, or those with these `DelayedMessage` numbers. Return how many were removed."""
         removed = 0 if self.schedule is None else self.schedule.drop(numbers)
         if self.blocked_producers and not self.is_full:
-            self._unblock_producers()
+            self.unblock_producers()
         return removed
 
     def clear(self) -> None:
@@ -605,6 +616,8 @@ class Queue:
         self.enqueued -= 1
         arrival.due = 0.0
         self.add(arrival)
+        if self.blocked_producers and not self.is_full:  # the message has followed a redirect
+            self.unblock_producers()
 
     def drop_delayed(self, arrival: Arrival) -> None:
         """Discard a delayed message that was taken off the schedule."""

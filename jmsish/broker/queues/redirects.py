@@ -55,6 +55,8 @@ class Redirects:
         self.divert(second, first)
         first.reroute_pending_sends()
         second.reroute_pending_sends()
+        first.unblock_producers()
+        second.unblock_producers()
 
     def divert(self, queue: Queue, peer: Queue) -> None:
         """Set up one direction of a redirect: record the mark of ``queue``, and send its new messages to ``peer``."""
@@ -95,6 +97,9 @@ class Redirects:
             for entry in entries:
                 destination.enqueue(destination.to_arrival(entry))
             destination.reroute_pending_sends()
+        # Only now do both queues have their final destination and depth.
+        first.unblock_producers()
+        second.unblock_producers()
         return sum(len(entries) for _, entries in diverted)
 
 

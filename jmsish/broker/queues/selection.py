@@ -244,7 +244,8 @@ class Search:
         if cursor is not None and position[1:] < cursor:
             recheck = self._recheck
             if len(recheck) > _MIN_COMPACT_SIZE and len(recheck) > 2 * self._queue.depth:
-                recheck[:] = {candidate for candidate in recheck if self._is_available(candidate)}
+                # A promoted position stays, because it leads to the next skipped message of its group.
+                recheck[:] = {each for each in recheck if each in self._promoted or self._is_available(each)}
                 heapify(recheck)
             heappush(recheck, position)
 
@@ -280,6 +281,10 @@ class Search:
             del self._skipped[group]
             assert group.skipped_by is not None
             group.skipped_by.remove(self._consumer)
+
+    def forget(self, group: Group) -> None:
+        """Drop the skipped positions of a group that has no messages left."""
+        del self._skipped[group]
 
     def leave(self) -> None:
         """Remove the departing consumer from the ``skipped_by`` list of every group."""
