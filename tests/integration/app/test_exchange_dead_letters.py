@@ -18,9 +18,9 @@ def refuse(body: str):
     raise jmsish.DeadLetter
 
 
-def fail_two(broker, source):
+def fail_two(broker, source, **options):
     worker = jmsish.Worker(broker.url)
-    worker.listener(source)(refuse)
+    worker.listener(source, **options)(refuse)
     with worker, jmsish.JMSTemplate(broker.url) as jms:
         jms.send(source, "a")
         jms.send(source, "b")
@@ -39,6 +39,32 @@ def test_letter_reaches_one_queue_once(broker, exchange, kind):
     assert read_depths(broker) == {f"{exchange}/error.dead": 2}
     assert take_bodies(broker.url, f"{exchange}/error.dead", 2) == ["a", "b"]
     assert broker.exchange(exchange).dropped == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("kind", "key"), [("topic", "eu"), ("topic", "#"), ("direct", "eu"), ("fanout", "")])
+@pytest.mark.parametrize("qualifier", ["", "shop::", "shop/Subscriptions/"])
+def test_letter_from_a_queue_that_is_named_like_a_key_reaches_one_queue_once(broker, kind, key, qualifier):
+    source = broker.declare_queue(f"{qualifier}orders/eu")
+    broker.declare_exchange("orders", kind).bind(source, key)
+    fail_two(broker, jmsish.Queue(source.name))
+    assert read_depths(broker) == {"orders/eu.dead": 2}
+
+
+@pytest.mark.parametrize("topic", ["orders", "orders/eu", "events"])
+def test_letter_from_a_subscription_that_is_named_like_a_key_reaches_one_queue_once(broker, topic):
+    broker.declare_exchange("orders", "topic")
+    fail_two(broker, jmsish.Topic(topic), subscription="orders/billing", durable=True, shared=True)
+    assert read_depths(broker) == {"orders/billing.dead": 2}
+
+
+@pytest.mark.parametrize(("bound", "holder"), [(None, "orders.dead"), ("orders", "orders.dead"), ("kept", "kept")])
+def test_exchange_with_the_name_of_the_dead_letter_queue_neither_loses_nor_returns_letters(broker, bound, holder):
+    exchange = broker.declare_exchange("orders.dead", "fanout")
+    if bound:
+        exchange.bind(broker.declare_queue(bound))
+    fail_two(broker, jmsish.Queue("orders"))
+    assert read_depths(broker) == {holder: 2}
 
 
 def test_topic_with_a_slash_keeps_its_queue(broker):
