@@ -199,12 +199,12 @@ class ChangeSet:
         base.retire()
         exchange.registry.reindex(exchange, self._added + self._removed)
         if exchange.last is not None:
-            for active in self._added:
-                if table.find(active.target, active.binding.key) is active:
-                    exchange.send_initial(active, base)
+            added = [active for active in self._added if table.find(active.target, active.binding.key) is active]
+            exchange.send_initial(added, base)
         for active in self._removed:
             active.retire()
         self._base, self._added, self._removed = table, [], []
+        exchange.registry.routes_changed()
         if not table.size:
             exchange.registry.delete_if_unused(exchange)
 

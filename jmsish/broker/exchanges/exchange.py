@@ -5,7 +5,8 @@ A binding's *target* is the queue or exchange that it routes to.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from jmsish.broker.common.topic_trie import normalised
@@ -15,8 +16,7 @@ from jmsish.broker.exchanges.bindings import NO_TARGETS, ActiveBinding, BindingF
 from jmsish.broker.exchanges.changeset import BindingSpec, ChangeSet
 from jmsish.broker.exchanges.gates import Gate, GateClosed, Waiter
 from jmsish.broker.exchanges.tables import TABLES, BindingTable
-from jmsish.broker.exchanges.traversal import Traversal
-from jmsish.broker.queues.entries import Arrival
+from jmsish.broker.exchanges.traversal import InitialValue, Traversal
 from jmsish.broker.queues.queue import Queue
 from jmsish.errors import InvalidDestinationError
 
@@ -34,13 +34,16 @@ class Publisher(Protocol):
     def exchange_deleted(self) -> None:
         """Handle the deletion of the exchange."""
 
+    def routes_changed(self) -> None:
+        """Check the credit again, because a binding or an alternate has changed."""
+
 
 class Exchange:
     """A direct, topic, fanout or headers exchange."""
 
     __slots__ = (
         "alternate", "alternate_of", "deleted", "dropped", "gate", "registry", "last", "name", "owner",
-        "received_bytes",
+        "received_bytes", "_is_kept",
         "publishers", "rejected", "released", "routed", "sequence", "settings", "simple", "table", "type", "unroutable",
     )  # fmt: skip
     kind: Final = EXCHANGE
@@ -57,6 +60,7 @@ class Exchange:
         self.gate = Gate(name)
         """Holds back messages and binding changes while the exchange is frozen."""
         self.deleted = False
+        self._is_kept = False
         self.publishers: dict[Publisher, None] = {}
         self.alternate: Exchange | None = None
         """The exchange that receives the messages that reach no queue from this one."""
@@ -65,8 +69,8 @@ class Exchange:
         self.routed = self.dropped = self.rejected = self.released = self.received_bytes = 0
         self.sequence = 0
         """The last number written to a message's ``qpid.msg_sequence`` annotation, if ``settings.sequence`` is on."""
-        self.last: tuple[str, Arrival] | None = None
-        """The latest message and its routing key, kept for new bindings if ``settings.initial_value`` is on."""
+        self.last: InitialValue | None = None
+        """The latest message, kept for new bindings if ``settings.initial_value`` is on."""
         self.apply_settings(settings)
 
     def apply_settings(self, settings: ExchangeSettings) -> None:
@@ -142,10 +146,10 @@ class Exchange:
         else:
             self.released += 1
 
-    def count_overflow(self) -> None:
-        """Recount a routed message as rejected, because one of its queues is full."""
+    def recount(self, outcome: str) -> None:
+        """Give a routed message another outcome, because one of its queues is full or all of them were deleted."""
         self.routed -= 1
-        self.rejected += 1
+        self.count_unroutable(outcome)
 
     def count_forwarded(self, reached: bool) -> None:
         """Count a message that came from another exchange: as routed if it ``reached`` a queue, else as dropped.
@@ -166,7 +170,9 @@ class Exchange:
             exchange = pending.pop()
             if exchange.type == HEADERS:
                 return None
-            onward = [exchange.alternate]
+            onward: list[Exchange | None] = []
+            if exchange.alternate is not None and not exchange._always_routes(key):
+                onward.append(exchange.alternate)
             for binding in exchange.table.match(key, b"").bindings:
                 if binding.queue is not None:
                     queues[binding.queue] = None
@@ -177,29 +183,46 @@ class Exchange:
                     pending.append(target)
         return tuple(queues)
 
-    def send_initial(self, binding: ActiveBinding, previous: BindingTable) -> None:
-        """Send the exchange's last message (``self.last``) to a new binding's target, if the binding matches it.
+    def _always_routes(self, key: str) -> bool:
+        """Return whether every message with this key reaches a queue without this exchange's alternate."""
+        seen: set[Exchange] = {self}
+        pending: list[Exchange] = [self]
+        while pending:
+            exchange = pending.pop()
+            onward = [None if exchange is self else exchange.alternate]
+            if exchange.type != HEADERS:
+                match = exchange.table.match(key, b"")
+                if match.targets.queues:
+                    return True
+                onward += [binding.exchange for binding in match.bindings if binding.accepts is None]
+            for target in onward:
+                if target is not None and target not in seen:
+                    seen.add(target)
+                    pending.append(target)
+        return False
 
-        Send nothing if the target already had a matching binding in ``previous``, the table before the change.
+    def send_initial(self, added: Iterable[ActiveBinding], previous: BindingTable) -> None:
+        """Send the exchange's last message (``self.last``) once to each target whose new bindings match it.
+
+        Send nothing to a target that already had a matching binding in ``previous``, the table before the change.
         """
-        assert self.last is not None
-        key, arrival = self.last
-        payload = arrival.payload
-        count = 0 if arrival.history is None else arrival.history.count
-        if binding not in self.table.match(key, payload).bindings:
-            return
-        if binding.accepts is not None and not binding.accepts(payload, count, None):
-            return
-        if any(
-            existing.target == binding.target and (existing.accepts is None or existing.accepts(payload, count, None))
-            for existing in previous.match(key, payload).bindings
-        ):
-            return
-        binding.counted += 1
-        if binding.exchange is not None:
-            InitialValueDelivery(binding.exchange, key, arrival, count).resume()
-        elif binding.queue is not None and binding.queue.capacity_error(1, len(payload)) is None:
-            binding.queue.add(arrival.copy())
+        last = self.last
+        assert last is not None
+        payload = last.arrival.payload
+        matching = self.table.match(last.key, payload).bindings
+        served: set[str] = set()
+        for binding in added:
+            if binding.target in served or binding not in matching or not last.passes(binding):
+                continue
+            earlier = previous.match(last.key, payload).bindings
+            if any(each.target == binding.target and last.passes(each) for each in earlier):
+                continue
+            served.add(binding.target)
+            binding.counted += 1
+            if binding.exchange is not None:
+                InitialValueDelivery(binding.exchange, last).resume()
+            elif binding.queue is not None and binding.queue.capacity_error(1, len(payload)) is None:
+                binding.queue.add(last.arrival.copy())
 
     # --- bindings
 
@@ -295,29 +318,36 @@ class Exchange:
         if not self.alternate_of:
             self.registry.delete_if_unused(self)
 
+    @contextmanager
+    def keep(self) -> Iterator[None]:
+        """Prevent auto-deletion during a block that removes a binding in order to add another."""
+        self._is_kept = True
+        try:
+            yield
+        finally:
+            self._is_kept = False
+
     @property
     def is_used(self) -> bool:
-        """Whether the exchange has bindings or publishers, is an alternate, or is frozen."""
-        return bool(self.table.size or self.publishers or self.alternate_of or self.gate.closed)
+        """Whether the exchange has bindings or publishers, is an alternate, or is frozen or kept."""
+        return bool(self.table.size or self.publishers or self.alternate_of or self.gate.closed or self._is_kept)
 
 
 class InitialValueDelivery(Waiter):
     """Delivers an exchange's last message to an exchange newly bound to it, waiting for any freeze on the route."""
 
-    __slots__ = ("_arrival", "_count", "_exchange", "_key")
+    __slots__ = ("_exchange", "_value")
 
-    def __init__(self, exchange: Exchange, key: str, arrival: Arrival, count: int) -> None:
+    def __init__(self, exchange: Exchange, value: InitialValue) -> None:
         super().__init__()
         self._exchange = exchange
-        self._key = key
-        self._arrival = arrival
-        self._count = count
+        self._value = value
 
     def resume(self) -> None:
         """Enqueue in all target queues or none. There is no sender to report a failure to."""
-        arrival = self._arrival
+        key, arrival, origin = self._value
         try:
-            routed = self._exchange.route(self._key, arrival.payload, self._count, None, DISCARD)
+            routed = self._exchange.route(key, arrival.payload, self._value.delivery_count, origin, DISCARD)
         except GateClosed as closed:
             closed.gate.enter(self)
             return

@@ -15,7 +15,7 @@ from jmsish.broker.config.exchanges import AMQ_TOPIC, PREDECLARED, check_name, c
 from jmsish.broker.config.root import BrokerConfig
 from jmsish.broker.config.settings import ExchangeSettings
 from jmsish.broker.exchanges.bindings import ActiveBinding, target_id
-from jmsish.broker.exchanges.exchange import Exchange, NamelessExchange
+from jmsish.broker.exchanges.exchange import Exchange, NamelessExchange, Publisher
 from jmsish.broker.exchanges.tables import TABLES
 from jmsish.broker.queues.queue import Queue
 from jmsish.errors import InvalidDestinationError
@@ -45,6 +45,8 @@ class ExchangeRegistry:
         """
         self.on_delete: Callable[[Queue | Exchange], None] = lambda node: None
         """Notifies the store that a queue or exchange was deleted."""
+        self.blocked_publishers: dict[Publisher, None] = {}
+        """The links that wait for room in a queue to which an exchange may have led them."""
         self.auto_deletes = True
         """False during recovery, when an exchange only seems unused."""
         self.nameless = NamelessExchange(NAMELESS, DIRECT, _DURABLE, self)
@@ -105,6 +107,7 @@ class ExchangeRegistry:
             if name in PREDECLARED and (changed.auto_delete or not changed.durable):
                 raise ValueError(f"{where} is predeclared: it must be durable and cannot be auto-deleted")
             existing.apply_settings(changed)
+            self.routes_changed()
         return existing
 
     def create(
@@ -140,6 +143,12 @@ class ExchangeRegistry:
         self.unbind_everywhere(exchange)
         for publisher in list(exchange.publishers):
             publisher.exchange_deleted()
+        self.routes_changed()
+
+    def routes_changed(self) -> None:
+        """Let the blocked publishers find out whether their messages still go to a full queue."""
+        for publisher in list(self.blocked_publishers):
+            publisher.routes_changed()
 
     def unbind_everywhere(self, target: Queue | Exchange) -> None:
         """Remove all bindings to a deleted queue or exchange."""

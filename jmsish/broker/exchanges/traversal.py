@@ -7,7 +7,7 @@ numbers its messages in the ``qpid.msg_sequence`` annotation.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from jmsish.broker.common.annotations import annotated
 from jmsish.broker.exchanges.bindings import NO_TARGETS, TargetQueues
@@ -24,6 +24,34 @@ SEQUENCE: Final = "qpid.msg_sequence"
 """The message annotation that numbers the messages of an exchange."""
 
 
+class Origin(NamedTuple):
+    """Identifies a sending connection for the no-local check, without keeping that connection in memory."""
+
+    number: int | None
+    container_id: str | None
+
+    @classmethod
+    def of(cls, sender: object) -> Origin:
+        """Identify a connection. A message that the broker itself routes has no sender."""
+        return cls(getattr(sender, "number", None), getattr(sender, "container_id", None))
+
+
+class InitialValue(NamedTuple):
+    """The last message of an exchange."""
+
+    key: str
+    arrival: Arrival
+    origin: Origin
+
+    @property
+    def delivery_count(self) -> int:
+        return 0 if self.arrival.history is None else self.arrival.history.count
+
+    def passes(self, binding: ActiveBinding) -> bool:
+        """Return whether a binding's filter, if it has one, accepts the message."""
+        return binding.accepts is None or binding.accepts(self.arrival.payload, self.delivery_count, self.origin)
+
+
 class SequencedTargets(TargetQueues):
     """Target queues for a message that gets a sequence number or is kept as an initial value.
 
@@ -32,13 +60,17 @@ class SequencedTargets(TargetQueues):
     that queue.
     """
 
-    __slots__ = ("_retainers", "_numbered")
+    __slots__ = ("_retainers", "_numbered", "_sender")
 
     def __init__(
-        self, queues: dict[Queue, Exchange | None], retainers: list[tuple[Exchange, str, Exchange | None]]
+        self,
+        queues: dict[Queue, Exchange | None],
+        retainers: list[tuple[Exchange, str, Exchange | None]],
+        sender: object,
     ) -> None:
         super().__init__(tuple(queues))
         self._numbered = queues
+        self._sender = sender
         self._retainers = retainers
         """(exchange, routing key, last sequencing exchange) for each exchange that keeps an initial value."""
 
@@ -51,7 +83,7 @@ class SequencedTargets(TargetQueues):
             if not queue.deleted:
                 queue.add(_sequenced_copy(arrival, exchange, payloads))
         for retainer, key, exchange in self._retainers:
-            retainer.last = (key, _sequenced_copy(arrival, exchange, payloads))
+            retainer.last = InitialValue(key, _sequenced_copy(arrival, exchange, payloads), Origin.of(self._sender))
 
 
 def _sequenced_copy(arrival: Arrival, exchange: Exchange | None, payloads: dict[Exchange | None, bytes]) -> Arrival:
@@ -87,7 +119,8 @@ class Traversal:
     GateClosed, and the message is then routed again later.
     """
 
-    def __init__(self, key: str, payload: bytes, count: int, origin: object) -> None:
+    def __init__(self, key: str, payload: bytes, count: int, origin: object, *, ignores_freezes: bool = False) -> None:
+        self._ignores_freezes = ignores_freezes
         self._key = key
         self._message = (payload, count, origin)
         self._queues: dict[Queue, Exchange | None] = {}
@@ -120,7 +153,7 @@ class Traversal:
 
     def _visit(self, exchange: Exchange, sequencer: Exchange | None) -> _Hop:
         payload, count, origin = self._message
-        if exchange.gate.closed:
+        if exchange.gate.closed and not self._ignores_freezes:
             raise GateClosed(exchange.gate, self._start)
         hop = self._seen[exchange] = _Hop(exchange, sequencer)
         for binding in exchange.table.match(self._key, payload).bindings:
@@ -146,7 +179,7 @@ class Traversal:
         """Count the message at the exchanges and bindings that it passed, and return its target queues."""
         self._count()
         if self._retainers or any(exchange is not None for exchange in self._queues.values()):
-            return SequencedTargets(self._queues, self._retainers)
+            return SequencedTargets(self._queues, self._retainers, self._message[2])
         return TargetQueues(tuple(self._queues)) if self._queues else NO_TARGETS
 
     def _count(self) -> None:

@@ -141,6 +141,8 @@ class ControlLink:
         self._connection.schedule_output()
         settlement = self._connection.broker.settlement
         failure = None if command.fail else transaction.commit_error()
+        if transaction.routed and not command.fail:
+            transaction.count_unroutable()
         store = self._connection.broker.store
         if failure is not None:
             transaction.log_rollback(str(failure))

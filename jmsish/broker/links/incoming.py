@@ -22,8 +22,9 @@ from jmsish.broker.common.errors import Rejection, Unroutable
 from jmsish.broker.common.memory_budget import INDEX_BYTES, MAX_OVERHEAD, MESSAGE_OVERHEAD
 from jmsish.broker.common.topic_trie import MAX_WORDS, has_too_many_words
 from jmsish.broker.exchanges.bindings import TargetQueues
-from jmsish.broker.exchanges.exchange import DISCARD, RELEASE, Exchange
+from jmsish.broker.exchanges.exchange import DISCARD, REJECT, RELEASE, Exchange
 from jmsish.broker.exchanges.gates import GateClosed, Waiter
+from jmsish.broker.exchanges.traversal import Traversal
 from jmsish.broker.links.authorization import may_send
 from jmsish.broker.links.coordinator import SETTLE_SECOND, allows_outcome, allows_rejected
 from jmsish.broker.links.prefixes import read_address
@@ -41,6 +42,7 @@ from jmsish.codec.conditions import (
     UNAUTHORIZED_ACCESS,
 )
 from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected, TransactionalState
+from jmsish.codec.termini import Target
 
 if TYPE_CHECKING:
     from jmsish.broker.exchanges.freeze import FreezeManager
@@ -142,6 +144,9 @@ broker.
 
 _INVALID_STATE: Final = AmqpError("amqp:invalid-field", "the state of a transfer must be transactional-state or absent")
 
+_Routing = tuple[Exchange, str, bytes]
+"""What is needed to route a message again: its exchange, key and payload."""
+
 
 class IncomingLink:
     """A link on which the broker receives messages."""
@@ -149,7 +154,7 @@ class IncomingLink:
     __slots__ = (
         "_blocked_on", "_connection", "_intercepts", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second",
         "_store", "_storing", "created_node", "ended", "memory", "parked", "parked_count", "queue", "sink", "topic",
-        "unroutable",
+        "unroutable", "_routed_by",
     )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link, queue: Queue | None, topic: Topic | None = None) -> None:
@@ -164,8 +169,13 @@ class IncomingLink:
         """Whether :meth:`_send_through_store` must see each message that is sent outside a transaction."""
         self._storing = 0
         """How many messages wait for the store. While any do, later ones wait too, to keep the link's order."""
-        self._recent: tuple[Queue, ...] = ()
-        """The queues that recent messages went to. They determine credit when the link has no fixed destination."""
+        self._recent: dict[Sink, _Routing | None] = {}
+        """Where recent messages went, which determines credit when the link has no fixed destination.
+
+        Their routing is kept only while the link is blocked, because it holds a payload.
+        """
+        self._routed_by = topic
+        """The exchange and key of the latest routed message."""
         self._blocked_on: list[Queue] | None = None
         """Full blocking queues that will call :meth:`top_up` when they have space."""
         self.queue = queue
@@ -215,12 +225,47 @@ class IncomingLink:
             destinations = dict.fromkeys(item.destination for item in self._target_queues(self.topic))
             blocking = [item for item in destinations if item.settings.overflow == "block"]
             credit = max(0, min(map(self._credit_for, blocking), default=CREDIT) - self.parked_count)
+            if self._blocked_on:
+                self._connection.broker.nodes.exchanges.blocked_publishers[self] = None
+            else:
+                self._recent = dict.fromkeys(self._recent) if blocking else {}
         else:
             credit = max(0, SMALL_CREDIT - self.parked_count)
         # Revoke credit that was granted before other senders filled the queue or before the destination was known (AMQP
         # 2.6.7 allows this).
         if link.credit > credit or (credit and link.credit * 2 <= credit and self._storing < CREDIT):
             self._grant(credit)
+
+    def routes_changed(self) -> None:
+        """Check a blocked sender's credit again, by where its recent messages would go now."""
+        recent: dict[Sink, _Routing | None] = {}
+        for target, routing in self._recent.items():
+            if isinstance(target, Queue):
+                recent[target] = None
+            elif routing is not None:
+                exchange, key, payload = routing
+                traversal = Traversal(key, payload, 0, self._connection, ignores_freezes=True)
+                traversal.follow(exchange)
+                recent[TargetQueues(tuple(traversal.queues))] = routing
+        self._recent = recent
+        self.top_up()
+
+    def move_to(self, topic: Topic) -> None:
+        """Send to another exchange from now on, because the link's address has come to mean that exchange."""
+        assert self.topic is not None
+        self.topic.exchange.remove_publisher(self)
+        topic.exchange.add_publisher(self)
+        self.topic = self._routed_by = topic
+        for target, routing in self._recent.items():
+            if routing is not None:
+                payload = routing[2]
+                self._recent[target] = (topic.exchange, _key_or_empty(topic, payload), payload)
+
+    @property
+    def target(self) -> Target:
+        """The target that the sender asked for."""
+        assert isinstance(self._link.remote_target, Target)
+        return self._link.remote_target
 
     def _grant(self, credit: int) -> None:
         self._link.flow(credit)
@@ -248,7 +293,9 @@ class IncomingLink:
         If those are not known in advance, return the queues that recent messages went to.
         """
         queues = None if topic is None or topic.key is None else topic.exchange.reachable_queues(topic.key)
-        return [queue for queue in self._recent if not queue.deleted] if queues is None else queues
+        if queues is not None:
+            return queues
+        return [queue for target in self._recent for queue in queues_of(target) if not queue.deleted]
 
     # --- messages
 
@@ -351,52 +398,61 @@ class IncomingLink:
         except Rejection as rejection:
             error = rejection.error
             raise Rejection(error.condition, error.description or "", {"delivery-tag": delivery.tag}) from None
-        if isinstance(node, Queue):
-            if node.limited or self._recent:
-                self._remember((node,))
-            return node
-        routed = self._route(node, payload, arrival)
-        self._remember(routed.queues)
-        return routed
+        if not isinstance(node, Queue):
+            queue = find_dead_letter_queue(self._connection.broker.nodes, node, payload, self._connection)
+            return queue or self._route(node, payload, arrival)
+        if node.limited or self._recent:
+            self._remember(node, (node,), None)
+        return node
 
-    def _remember(self, queues: Iterable[Queue]) -> None:
-        """Add an anonymous link's destinations to ``_recent``, which starts afresh after each top-up of credit.
+    def _remember(self, target: Sink, queues: Iterable[Queue], routing: _Routing | None) -> None:
+        """Add an anonymous link's destination to ``_recent``, which starts afresh after each top-up of credit.
 
-        Only queues that can refuse a message (``Queue.limited``) are kept, since the others never restrict credit.
+        It is kept only if one of its queues can refuse a message (``Queue.limited``). Others never restrict credit.
         """
-        limited = [queue for queue in queues if queue.limited]
         if self._recent and not self._needs_top_up:
-            self._recent = ()
-        if limited:
-            self._recent = tuple(dict.fromkeys((*self._recent, *limited)))
+            self._recent = {}
+        for queue in queues:
+            if queue.limited:
+                self._recent[target] = routing
 
     def _route(self, topic: Topic, payload: bytes, arrival: int | Arrival) -> TargetQueues:
         exchange = topic.exchange
-        if self.parked and exchange in self.parked:
-            first = self.parked[exchange][0].gate
-            if first is not None:  # otherwise this is the first parked message itself, being resumed
-                raise GateClosed(first, exchange)
+        if self.parked:
+            self._check_turn(exchange)
         history = None if isinstance(arrival, int) else arrival.history
         key = subject_of(payload) if topic.key is None else topic.key
         if has_too_many_words(key):
             raise Rejection(
                 PRECONDITION_FAILED, f"the key of the message has more than {MAX_WORDS} words: {key[:40]!r}…"
             )
-        unroutable = self.unroutable or (topic.unroutable if topic.published else exchange.unroutable)
+        unroutable = self.unroutable or topic.unroutable
         routed = exchange.route(key, payload, 0 if history is None else history.count, self._connection, unroutable)
         if self.topic is not None:
-            self._recent = routed.queues
+            self._recent = {routed: (exchange, key, payload)}
         if not routed.queues and unroutable != DISCARD:
             description = f"no binding of the exchange {exchange.name!r} matches the message with the key {key!r}"
             raise Unroutable(description, released=unroutable == RELEASE)
         reason = routed.capacity_error(1, len(payload))
         if reason is not None:
-            exchange.count_overflow()
+            exchange.recount(REJECT)
             self._connection.on_overflow(routed, arrival, payload)
             raise Rejection(RESOURCE_LIMIT_EXCEEDED, reason)
         if not isinstance(arrival, int) and arrival.due:
             _check_delay_allowed(routed.live_queues)
+        if self.topic is None:
+            self._routed_by = topic
+            self._remember(routed, routed.queues, (exchange, key, payload))
         return routed
+
+    def _check_turn(self, exchange: Exchange) -> None:
+        """Raise ``GateClosed`` if a message must wait behind the parked ones for the same exchange or fixed address."""
+        # After move_to, a link's parked messages are listed under its previous exchange.
+        entry = exchange if self.topic is None else next(iter(self.parked))
+        if entry in self.parked:
+            first = self.parked[entry][0].gate
+            if first is not None:  # otherwise this is the first parked message itself, being resumed
+                raise GateClosed(first, entry)
 
     def _check_capacity(self, queue: Sink, delivery: Delivery, arrival: int | Arrival) -> None:
         reason = queue.capacity_error(1, len(delivery.payload))
@@ -421,7 +477,10 @@ class IncomingLink:
 
     def _enlist(self, transaction: Transaction, target: Sink, arrival: int | Arrival, delivery: Delivery) -> None:
         transaction.posts.append((target, arrival, delivery.payload))
-        copies = 1 if isinstance(target, Queue) else max(1, len(target.live_queues))
+        copies = 1
+        if self._routed_by is not None and isinstance(target, TargetQueues) and target.queues:
+            copies = len(target.queues)
+            transaction.routed.append((target, self._routed_by, self.unroutable))
         # Charge now what the commit can need in each queue, because a commit is not refused for lack of memory.
         overhead = 0 if isinstance(arrival, int) else MAX_OVERHEAD - INDEX_BYTES
         if self._store is not None and self._store.stores(target, delivery.payload):
@@ -660,9 +719,19 @@ class IncomingLink:
 
     def _stop_waiting(self) -> None:
         blocked_on, self._blocked_on = self._blocked_on, None
+        self._connection.broker.nodes.exchanges.blocked_publishers.pop(self, None)
         for queue in blocked_on or ():
             if queue.blocked_producers and self in queue.blocked_producers:
                 queue.blocked_producers.remove(self)
+
+
+def _key_or_empty(topic: Topic, payload: bytes) -> str:
+    """Return the routing key of a message that was accepted without a look at its subject, which may be malformed."""
+    try:
+        key = subject_of(payload) if topic.key is None else topic.key
+    except ValueError:
+        return ""
+    return "" if has_too_many_words(key) else key
 
 
 def _check_delay_allowed(queues: Iterable[Queue]) -> None:

@@ -114,6 +114,7 @@ class BrokerContext(PolicyContext, Protocol):
 class LinkHost(PolicySubject, AddressSubject, Protocol):
     """The broker connection that a link belongs to."""
 
+    number: int
     container_id: str
     control_link_class: type[ControlLink]
     incoming_link_class: type[IncomingLink]

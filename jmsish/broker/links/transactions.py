@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
 from jmsish.broker.common.names import SUBSCRIPTION
+from jmsish.broker.exchanges.exchange import DISCARD, Exchange
 from jmsish.broker.queues.entries import ACQUIRED, Entry
 from jmsish.broker.queues.queue import Arrival, Queue
 from jmsish.broker.queues.settlement import Settlement
@@ -22,10 +23,12 @@ from jmsish.codec.states import Accepted, AmqpError, DeliveryState
 
 if TYPE_CHECKING:
     from jmsish.broker.common.scheduler import TimerTarget
+    from jmsish.broker.exchanges.bindings import TargetQueues
     from jmsish.broker.links.coordinator import ControlLink
     from jmsish.broker.links.incoming import ParkedDelivery
     from jmsish.broker.links.interfaces import LinkHost
     from jmsish.broker.links.outgoing import OutgoingLink
+    from jmsish.broker.nodes.registry import Topic
     from jmsish.engine.delivery import Delivery
 
 ROLLBACK = "amqp:transaction:rollback"
@@ -131,7 +134,7 @@ class Transaction:
 
     __slots__ = (
         "acquirers", "began", "connection", "control", "copies", "deliveries", "failure", "id", "last_activity",
-        "memory_size", "parked", "posts", "resume", "timers", "work",
+        "memory_size", "parked", "posts", "resume", "routed", "timers", "work",
     )  # fmt: skip
 
     def __init__(self, txn_id: bytes, connection: LinkHost, control: ControlLink) -> None:
@@ -147,6 +150,8 @@ class Transaction:
         """When the transaction was last used. Maintained only if a timeout is set."""
         self.timers: list[TimerTarget] = []
         self.posts: list[Post] = []
+        self.routed: list[tuple[TargetQueues, Topic, str | None]] = []
+        """For each post that an exchange has routed: its queues, its address, and its link's ``unroutable`` choice."""
         self.memory_size = 0
         """Bytes of its posts that are charged to the memory budget."""
         self.copies = 0
@@ -186,6 +191,7 @@ class Transaction:
                 ROLLBACK, f"the transaction has more than {limit:,} posts and retirements (policy.max_transaction_size)"
             )
             self.posts.clear()
+            self.routed.clear()
             self._release_memory()
             self.copies = 0
         if not self.began:
@@ -230,7 +236,24 @@ class Transaction:
             # deletes the queue's messages anyway.
             if queue.deleted and not queue.name.startswith(SUBSCRIPTION):
                 return AmqpError(ROLLBACK, f"the queue {queue.name!r} was deleted")
+        for exchange, outcome in self._find_unroutable() if self.routed else ():
+            if outcome != DISCARD:
+                reason = f"every queue to which the exchange {exchange.name!r} routed a message was deleted"
+                return AmqpError(ROLLBACK, f"{reason}: send the message again")
         return None
+
+    def _find_unroutable(self) -> list[tuple[Exchange, str]]:
+        """Return the exchange and the outcome of each routed post whose queues have all been deleted since."""
+        return [
+            (topic.exchange, choice or topic.unroutable)
+            for targets, topic, choice in self.routed
+            if targets.queues[0].deleted and not targets.live_queues
+        ]
+
+    def count_unroutable(self) -> None:
+        """Correct the exchanges' counters for the posts that have no queue left at the commit."""
+        for exchange, outcome in self._find_unroutable():
+            exchange.recount(outcome)
 
     def _capacity_error(self) -> str | None:
         by_target: dict[Sink, list[int]] = {}
@@ -307,6 +330,7 @@ class Transaction:
         for timer in self.timers:
             self.connection.broker.cancel_timers(timer)
         self.timers.clear()
+        self.routed.clear()
         work, posts = self.work, self.posts
         self.work, self.posts = [], []
         return work, posts

@@ -42,8 +42,10 @@ class Topic:
 
     @property
     def unroutable(self) -> str:
-        """What to do with a message that matches no binding if ``published``: the exchange's setting, else discard."""
-        return self.exchange.settings.unroutable or DISCARD
+        """What to do with a message that reaches no queue, unless the sender's link has made its own choice."""
+        if self.published:
+            return self.exchange.settings.unroutable or DISCARD
+        return self.exchange.unroutable
 
 
 def kind_of(capabilities: Iterable[str]) -> str | None:
@@ -187,9 +189,7 @@ class NodeRegistry:
             consumer.queue_deleted()
         for producer in list(queue.producers):
             producer.queue_deleted()
-        waiting, queue.blocked_producers = queue.blocked_producers, None
-        for producer in waiting or ():
-            producer.top_up()  # restore the credit of a topic producer that was waiting for room in this queue
+        queue.unblock_producers()  # those that reached it through an exchange or an anonymous link
         queue.clear()
 
     def delete_exchange(self, exchange: Exchange) -> None:

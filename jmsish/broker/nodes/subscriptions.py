@@ -61,6 +61,7 @@ class NodeHost(TimerService, QueueHost, Protocol):
 class Subscriber(Protocol):
     """The connection of a subscribing link."""
 
+    number: int
     container_id: str
     permissions: Permissions
 
@@ -113,7 +114,7 @@ class Subscription:
         self.queue = queue
         self.durable = self.shared = False
         self.selects: MessageFilter | None = None
-        self.origin: object = None
+        self.origin: Subscriber | None = None
         """The subscriber's connection, for the no-local check. None for a shared or durable subscription."""
         self.holder: object = None
         """The session or connection whose end makes the subscription expire."""
@@ -129,6 +130,13 @@ class Subscription:
         """The filter for the subscription's own bindings, or None if it takes every message."""
         return None if self.selects is None and not self.spec.no_local else self.accepts
 
+    def bind(self) -> None:
+        """Add the subscription's bindings to its exchange, which must not be frozen."""
+        changes = self.spec.exchange.changes()
+        for binding in self.spec.bindings:
+            changes.bind(self.queue, binding.key, self.filter, binding.arguments, replace=True)
+        changes.commit()
+
     def accepts(self, payload: bytes, count: int, origin: object) -> bool:
         """Return whether to enqueue a message. JMS applies a subscription's selector on arrival."""
         if self.spec.no_local and self._is_local(origin):
@@ -136,12 +144,12 @@ class Subscription:
         return self.selects is None or self.selects(payload, count)
 
     def _is_local(self, origin: object) -> bool:
-        """Return whether ``origin``, the sending connection, is the subscriber, as JMS defines it for no-local.
+        """Return whether the sending connection, or its `Origin`, is the subscriber, as JMS defines it for no-local.
 
         A non-durable subscription compares the connections themselves. A durable one compares their client ids.
         """
-        if origin is self.origin:
-            return True
+        if self.origin is not None:
+            return getattr(origin, "number", None) == self.origin.number
         return self.durable and self.client_id is not None and getattr(origin, "container_id", None) == self.client_id
 
     @property
@@ -244,17 +252,17 @@ class Subscriptions:
                 if count := superseded.queue.depth:
                     text = "replacing the subscription %r to %s with one to %s discards %d message(s)"
                     _log.warning(text, name, superseded.spec, spec, count)
-                self.delete(superseded)
+                with spec.exchange.keep():
+                    self.delete(superseded)
             subscription = self._create(queue_name, name, client_id, spec, selects)
             subscription.durable, subscription.shared = durable, shared
-            changes = spec.exchange.changes()
-            for binding in spec.bindings:
-                changes.bind(subscription.queue, binding.key, subscription.filter, binding.arguments)
-            changes.commit()
         subscription.source = source
         subscription.queue.definition_changed()
         if not durable:
             self._bind_lifetime(subscription, connection, link, source)
+        # Bind last, because the no-local check of an initial value needs the subscriber's connection.
+        if subscription is not superseded:
+            subscription.bind()
         return subscription
 
     def restore(

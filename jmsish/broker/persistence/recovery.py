@@ -199,6 +199,8 @@ class Recovery:
                     normalise = subscription.spec.exchange.normalise_key
                     is_filtered = any(normalise(binding.key) == key for binding in subscription.spec.bindings)
                 accepts = subscription.filter if is_filtered else None
+            elif is_filtered:
+                continue  # its subscription moved to another exchange during a freeze that the stop cut short
             elif (EXCHANGE, exchange_name) not in self._definitions:
                 continue
             changes[exchange_name].bind(node, key, accepts, _from_hex(arguments), replace=True, displace=False)

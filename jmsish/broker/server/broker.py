@@ -28,6 +28,7 @@ from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.registry import NAMELESS
+from jmsish.broker.links.topic_moves import move_topics
 from jmsish.broker.management.node import ManagementNode
 from jmsish.broker.management.query import QueryRunner
 from jmsish.broker.management.views import ConnectionView, ExchangeView, QueueView, SubscriptionView, TransactionView
@@ -165,6 +166,7 @@ class Broker:
         assert self._catalog is not None
         self._catalog.attach(self.nodes, stored.definitions)
         Recovery(stored, self._catalog, self._redirects, self.settlement).run()
+        move_topics(self.nodes)
 
     def accept(
         self,
@@ -345,9 +347,13 @@ class Broker:
 
     def declare_exchange(self, name: str, type: str, **settings: Any) -> ExchangeView:
         """Create an exchange, or replace the settings of an existing one."""
-        if self.store is not None and isinstance(name, str) and self.nodes.exchanges.get(name) is None:
+        is_new = isinstance(name, str) and self.nodes.exchanges.get(name) is None
+        if is_new and self.store is not None:
             settings.setdefault("durable", True)
-        return ExchangeView(self.nodes.exchanges.declare(name, type, settings))
+        exchange = self.nodes.exchanges.declare(name, type, settings)
+        if is_new:
+            move_topics(self.nodes)
+        return ExchangeView(exchange)
 
     def delete_exchange(self, name: str) -> None:
         """Delete an exchange with its bindings and subscriptions, and detach its links."""
