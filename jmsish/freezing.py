@@ -235,14 +235,12 @@ class Freeze:
 
     def __init__(
         self,
-        driver: BrokerDriver,
-        freezes: FreezeManager,
+        find_broker: Callable[[], tuple[BrokerDriver, FreezeManager]],
         names: Iterable[Name],
         timeout: float | None = None,
         max_hold: float | None = None,
     ) -> None:
-        self._driver = driver
-        self._freezes = freezes
+        self._find_broker = find_broker
         self._names = tuple(dict.fromkeys(map(name_of, names)))
         if not self._names:
             raise ValueError("a freeze needs the name of at least one exchange")
@@ -266,6 +264,8 @@ class Freeze:
     def _acquire(self) -> BrokerFreeze:
         if self._freeze is not None:
             raise IllegalStateError("a freeze can be used for only one block: call freeze() again")
+        # The broker may have restarted since this freeze was prepared.
+        self._driver, self._freezes = self._find_broker()
         caller = current_owner()
         _check_reentry(self._freezes, self._names, caller)
         self._freeze = _call(

@@ -11,9 +11,8 @@ from dataclasses import fields
 from functools import partial
 from itertools import count
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote
-from weakref import WeakSet
 
 from jmsish._util.textio import parse_toml, read_text
 from jmsish.broker.config import BrokerConfig, ConfigurationError
@@ -22,8 +21,6 @@ from jmsish.broker.config.listeners import ListenerConfig
 from jmsish.broker.config.settings import ExchangeOptions, QueueOptions
 from jmsish.broker.emulation.broker import create_broker
 from jmsish.broker.management.views import ConnectionView, SubscriptionView, TransactionView
-from jmsish.broker.management.views import ExchangeView as BrokerExchangeView
-from jmsish.broker.management.views import QueueView as BrokerQueueView
 from jmsish.broker.router.node import RouterNode
 from jmsish.broker.router.roles import NORMAL
 from jmsish.broker.server.broker import Broker
@@ -47,8 +44,9 @@ from jmsish.embedded.memory_limit import available_memory
 from jmsish.embedded.paths import resolve_path
 from jmsish.embedded.policy import Policy
 from jmsish.embedded.router_views import Connector, Router, check_role
+from jmsish.embedded.runs import CurrentRun
 from jmsish.embedded.users import UsersFile
-from jmsish.embedded.views import ExchangeView, QueueView
+from jmsish.embedded.views import ExchangeView, QueueView, find_freezes
 from jmsish.engine.selection import resolve_engine
 from jmsish.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsish.freezing import Freeze, Name, change, current_owner, name_of
@@ -60,14 +58,6 @@ if TYPE_CHECKING:
 
 
 _T = TypeVar("_T")
-
-
-class _View(Protocol):
-    def _follow_restart(self, driver: BrokerDriver, core: Any, /) -> None:
-        """Switch to the restarted broker or router, which is of the same class as before."""
-
-
-_ViewT = TypeVar("_ViewT", bound=_View)
 _numbers = count(1)
 
 Authenticator = Callable[[str, bytes | None], str | None]
@@ -139,7 +129,7 @@ class EmbeddedBroker:
         self._profile = profile
         self._engine = resolve_engine(engine)
         self._store = None if store is None else os.path.abspath(resolve_path(store))
-        self._views: WeakSet[_View] = WeakSet()
+        self._run: CurrentRun[Any] = CurrentRun()
         self._listeners: dict[Listener, Callable[[], Listener]] = {}
         """Each listener, with a function that opens it again on the same port."""
         self._running = False
@@ -158,6 +148,7 @@ class EmbeddedBroker:
     def _prepare(self) -> None:
         """Create the broker or router, its driver and the users file reader. Each start after a stop needs new ones."""
         self._core, self._driver = self._create_core(BrokerConfig.from_mapping(self._config))
+        self._run.parts = (self._driver, self._core)
         if self._on_new_core is not None:
             self._on_new_core(self._broker)
         self._driver.tasks.dial = Dialer(self._driver, self._sockets).dial
@@ -235,6 +226,7 @@ class EmbeddedBroker:
 
         This does nothing if the broker is running. A stopped broker restarts from its original configuration
         and its store, if it has one. The store is written to, and migrated, only once those listeners are bound.
+        Views from before a stop then show the new run.
 
         Raises:
             ValueError: A listener's settings are invalid.
@@ -286,8 +278,6 @@ class EmbeddedBroker:
             listeners = [self._listeners[listener] for listener in self.listeners]
             self.stop()
             self._start(listeners)
-            for view in list(self._views):
-                view._follow_restart(self._driver, self._core)
 
     def stop(self) -> None:
         """Close all connections and listeners, if running. Queues can still be inspected afterwards."""
@@ -446,7 +436,7 @@ class EmbeddedBroker:
             UnsupportedFeatureError: The broker is not configured as a router.
         """
         if isinstance(self._core, RouterNode):
-            return self._track(Router(self._driver, self._core))
+            return Router(self._run)
         raise UnsupportedFeatureError(f"the broker {self._name!r} is not a router: set id and mode in [router]")
 
     def connector(self, url: str, *, role: str = NORMAL, name: str | None = None) -> Connector:
@@ -506,13 +496,13 @@ class EmbeddedBroker:
         """
         node_name = name_of(name)
         try:
-            return self._queue_view(self._call(lambda: self._broker.queue(node_name)))
+            return QueueView(self._run, self._call(lambda: self._broker.queue(node_name)))
         except InvalidDestinationError as error:
             raise InvalidDestinationError(f"{error}: check the name, or call declare_queue() first") from None
 
     def queues(self) -> list[QueueView]:
         """Return live views of all queues, including temporary and subscription queues."""
-        return [self._queue_view(view) for view in self._call(self._broker.queues)]
+        return [QueueView(self._run, view) for view in self._call(self._broker.queues)]
 
     def declare_queue(self, name: str, **settings: Unpack[QueueOptions]) -> QueueView:
         """Create a queue, or replace the settings of an existing one.
@@ -530,7 +520,7 @@ class EmbeddedBroker:
             TypeError: A setting has the wrong type.
             ResourceAllocationError: The broker already has ``max_queues`` queues.
         """
-        return self._queue_view(self._call(lambda: self._broker.declare_queue(name, **settings)))
+        return QueueView(self._run, self._call(lambda: self._broker.declare_queue(name, **settings)))
 
     def delete_queue(self, name: Name) -> None:
         """Delete a queue and its messages, and detach its consumers.
@@ -565,7 +555,8 @@ class EmbeddedBroker:
     def end_redirect(self, source: Name) -> int:
         """End a redirect and move messages back to the queue they were sent to.
 
-        Messages held by a consumer are not moved. Deleting either queue also ends a redirect.
+        Messages held by a consumer are not moved. Deleting either queue also ends a redirect, and deletes the messages
+        that were diverted from that queue.
 
         Args:
             source: Either queue of the pair, or its name.
@@ -596,16 +587,17 @@ class EmbeddedBroker:
             InvalidDestinationError: The exchange does not exist.
         """
         node_name = name_of(name)
-        return self._exchange_view(self._call(lambda: self._broker.exchange(node_name)))
+        return ExchangeView(self._run, self._call(lambda: self._broker.exchange(node_name)))
 
     def exchanges(self) -> list[ExchangeView]:
         """Return live views of all exchanges, including temporary topics."""
-        return [self._exchange_view(view) for view in self._call(self._broker.exchanges)]
+        return [ExchangeView(self._run, view) for view in self._call(self._broker.exchanges)]
 
     def declare_exchange(self, name: str, type: str, **settings: Unpack[ExchangeOptions]) -> ExchangeView:
         """Create an exchange, or change the given settings of an existing one.
 
         Messages sent to the topic of the same name then go to this exchange, with their subject as the routing key.
+        The topic's subscriptions keep their messages, and move to the exchange together with its producers.
 
         Args:
             name: The exchange name.
@@ -620,7 +612,7 @@ class EmbeddedBroker:
             TypeError: A setting has the wrong type.
             InvalidDestinationError: The alternate exchange does not exist.
         """
-        return self._exchange_view(self._call(lambda: self._broker.declare_exchange(name, type, **settings)))
+        return ExchangeView(self._run, self._call(lambda: self._broker.declare_exchange(name, type, **settings)))
 
     def delete_exchange(self, name: Name, *, timeout: float | None = None) -> None:
         """Delete an exchange with its bindings and subscriptions, and detach its producers and consumers.
@@ -634,7 +626,7 @@ class EmbeddedBroker:
             ValueError: The exchange is predeclared or is another exchange's alternate.
             FreezeTimeoutError: The timeout expired.
         """
-        exchange = self.exchange(name)._view.exchange
+        exchange = self.exchange(name)._exchange
         name, caller = exchange.name, current_owner()
         if self._call(lambda: self._broker.freezes.is_held_by(exchange, caller)):
             self._call(lambda: self._broker.delete_exchange(name))
@@ -658,18 +650,8 @@ class EmbeddedBroker:
         Raises:
             ValueError: No exchange was given, or a duration is out of range.
         """
-        return Freeze(self._driver, self._broker.freezes, names, timeout, max_hold)
-
-    def _exchange_view(self, view: BrokerExchangeView) -> ExchangeView:
-        return self._track(ExchangeView(self._driver, view, self._broker.freezes))
-
-    def _queue_view(self, view: BrokerQueueView) -> QueueView:
-        return self._track(QueueView(self._driver, view))
-
-    def _track(self, view: _ViewT) -> _ViewT:
-        """Remember a view, so that ``restart`` can point it at the new broker."""
-        self._views.add(view)
-        return view
+        _ = self._broker  # a router refuses here
+        return Freeze(partial(find_freezes, self._run), names, timeout, max_hold)
 
     def subscriptions(self) -> list[SubscriptionView]:
         """Return a snapshot of each topic subscription."""
@@ -680,7 +662,7 @@ class EmbeddedBroker:
     @property
     def policy(self) -> Policy:
         """The access policy, which can be inspected and changed while the broker runs."""
-        return self._track(Policy(self._driver, self._core))
+        return Policy(self._run)
 
     # Transactions.
 

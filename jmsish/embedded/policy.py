@@ -10,7 +10,7 @@ from jmsish.broker.router.node import RouterNode
 from jmsish.broker.security.admission import ConnectionDenied, Denials
 from jmsish.broker.security.permissions import Permissions
 from jmsish.broker.server.broker import Broker
-from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.embedded.runs import CurrentRun
 from jmsish.errors import JMSSecurityError
 
 _T = TypeVar("_T")
@@ -24,19 +24,15 @@ class Policy:
     one logs a warning that says so.
     """
 
-    __slots__ = ("__weakref__", "_broker", "_driver")
+    __slots__ = ("__weakref__", "_run")
 
-    def __init__(self, driver: BrokerDriver, broker: Broker | RouterNode) -> None:
-        self._driver = driver
-        self._broker = broker
-
-    def _follow_restart(self, driver: BrokerDriver, broker: Broker | RouterNode) -> None:
-        self._driver, self._broker = driver, broker
+    def __init__(self, run: CurrentRun[Broker | RouterNode]) -> None:
+        self._run = run
 
     @property
     def settings(self) -> dict[str, Any]:
         """A copy of the broker-wide ``[policy]`` settings."""
-        return self._call(self._broker.admission.policy_settings)
+        return self._call(lambda broker: broker.admission.policy_settings())
 
     def change(self, **settings: Any) -> None:
         """Change broker-wide settings.
@@ -50,11 +46,11 @@ class Policy:
         Raises:
             ConfigurationError: A setting is invalid. Nothing is changed.
         """
-        self._call(lambda: self._broker.change_policy(settings))
+        self._call(lambda broker: broker.change_policy(settings))
 
     def vhosts(self) -> list[str]:
         """Return the names of the virtual hosts."""
-        return self._call(lambda: list(self._broker.admission.vhosts))
+        return self._call(lambda broker: list(broker.admission.vhosts))
 
     def vhost(self, name: str) -> dict[str, Any]:
         """Return the settings of a virtual host, including its groups, in configuration format.
@@ -66,9 +62,9 @@ class Policy:
             ValueError: The virtual host does not exist.
         """
 
-        def describe() -> dict[str, Any]:
-            groups = self._broker.admission.groups_of(name)
-            settings = self._broker.admission.vhosts[name].to_mapping()
+        def describe(broker: Broker | RouterNode) -> dict[str, Any]:
+            groups = broker.admission.groups_of(name)
+            settings = broker.admission.vhosts[name].to_mapping()
             return {**settings, "groups": {key: group.to_mapping() for key, group in groups.items()}}
 
         return self._call(describe)
@@ -83,7 +79,7 @@ class Policy:
         Raises:
             ConfigurationError: The name or a setting is invalid. Nothing is changed.
         """
-        self._call(lambda: self._broker.admission.put_vhost(name, settings))
+        self._call(lambda broker: broker.admission.put_vhost(name, settings))
 
     def delete_vhost(self, name: str) -> None:
         """Delete a virtual host. Its connections stay open.
@@ -94,7 +90,7 @@ class Policy:
         Raises:
             ValueError: The virtual host does not exist.
         """
-        self._call(lambda: self._broker.admission.delete_vhost(name))
+        self._call(lambda broker: broker.admission.delete_vhost(name))
 
     def declare_group(self, vhost: str, name: str, **settings: Any) -> None:
         """Create a user group, or change the given settings of an existing one.
@@ -107,7 +103,7 @@ class Policy:
         Raises:
             ValueError: The virtual host does not exist, or a setting is invalid.
         """
-        self._call(lambda: self._broker.admission.put_group(vhost, name, settings))
+        self._call(lambda broker: broker.admission.put_group(vhost, name, settings))
 
     def delete_group(self, vhost: str, name: str) -> None:
         """Delete a user group. From their next connection on, its users are treated like those in no group.
@@ -120,7 +116,7 @@ class Policy:
             ValueError: The group does not exist, or it is ``$default`` while ``allow_unknown_user`` is set. Deleting
                 it would then lift the restrictions on users that no group lists.
         """
-        self._call(lambda: self._broker.admission.delete_group(vhost, name))
+        self._call(lambda broker: broker.admission.delete_group(vhost, name))
 
     # Inspection.
 
@@ -141,7 +137,7 @@ class Policy:
         """
         address = normalise_host(host)
         try:
-            return self._call(lambda: self._broker.admission.evaluate(user, address, vhost))
+            return self._call(lambda broker: broker.admission.evaluate(user, address, vhost))
         except ConnectionDenied as denied:
             raise JMSSecurityError(str(denied)) from None
 
@@ -150,11 +146,11 @@ class Policy:
     @property
     def denials(self) -> Denials:
         """A snapshot of the connection and denial counters."""
-        return self._call(self._broker.denials.snapshot)
+        return self._call(lambda broker: broker.denials.snapshot())
 
     def reset_denials(self) -> None:
         """Zero the counters in :attr:`denials`, except those that count the currently open connections."""
-        self._call(self._broker.denials.reset)
+        self._call(lambda broker: broker.denials.reset())
 
     def connected(self, vhost: str) -> tuple[dict[str, int], dict[str, int]]:
         """Count the open connections of a virtual host.
@@ -169,15 +165,15 @@ class Policy:
             ValueError: The virtual host does not exist.
         """
 
-        def read() -> tuple[dict[str, int], dict[str, int]]:
-            self._broker.admission.groups_of(vhost)
-            counts = self._broker.admission.connection_counts(vhost)
+        def read(broker: Broker | RouterNode) -> tuple[dict[str, int], dict[str, int]]:
+            broker.admission.groups_of(vhost)
+            counts = broker.admission.connection_counts(vhost)
             return dict(counts.users), dict(counts.hosts)
 
         return self._call(read)
 
-    def _call(self, function: Callable[[], _T]) -> _T:
+    def _call(self, function: Callable[[Broker | RouterNode], _T]) -> _T:
         try:
-            return self._driver.call(function)
+            return self._run.call(function)
         except LookupError as error:
             raise ValueError(error.args[0]) from None

@@ -230,11 +230,8 @@ def cut_uplink(network: RouterNetwork, edge: str) -> None:
     """Close an edge's uplink and wait for it to reconnect."""
     router = network[edge].router
 
-    def close() -> None:
-        router._node.uplink.close(None)  # type: ignore[union-attr]
-
-    router._call(close)
-    router._wait_until(lambda: router._node.uplink is not None, "its uplink again", 10.0)
+    router._call(lambda node: node.uplink.close(None))  # type: ignore[union-attr]
+    router._wait_until(lambda node: node.uplink is not None, "its uplink again", 10.0)
 
 
 # --- interactions

@@ -1,0 +1,25 @@
+"""Gives views access to the current run of an embedded broker. A *run* lasts from one start to the next."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+from jmsish.drivers.server.driver import BrokerDriver
+
+_Core = TypeVar("_Core")
+_T = TypeVar("_T")
+
+
+class CurrentRun(Generic[_Core]):
+    """The driver and the state machine of the latest run. Views keep this object, so a restart reaches them all."""
+
+    __slots__ = ("parts",)
+
+    parts: tuple[BrokerDriver, _Core]
+    """One attribute, so that another thread never gets the driver of one run with the state machine of another."""
+
+    def call(self, function: Callable[[_Core], _T]) -> _T:
+        """Call a function with the state machine, under the broker lock."""
+        driver, core = self.parts
+        return driver.call(lambda: function(core))
