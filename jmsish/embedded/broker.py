@@ -25,6 +25,7 @@ from jmsish.broker.router.node import RouterNode
 from jmsish.broker.router.roles import NORMAL
 from jmsish.broker.server.broker import Broker
 from jmsish.drivers.forks import brokers
+from jmsish.drivers.piped_files import base_directory
 from jmsish.drivers.server import registry
 from jmsish.drivers.server.accept import PendingConnections
 from jmsish.drivers.server.connector import Dialer
@@ -247,7 +248,10 @@ class EmbeddedBroker:
 
     def _start(self, listeners: Sequence[Callable[[], object]]) -> None:
         if self._driver.stopped:
+            previous = self._core
             self._prepare()
+            if isinstance(previous, Broker) and previous.tap is not None:
+                previous.tap.follow_restart(self._broker)
         try:
             registry.register(self._driver)
             brokers.add(self)
@@ -697,4 +701,4 @@ def _read_config(config: Config | None) -> tuple[Mapping[str, Any] | None, str]:
         parsed: dict[str, Any] = parse_toml(read_text(path, legacy=False))
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None  # the original error holds the file's contents
-    return parsed, os.path.dirname(os.path.join(os.getcwd(), path))  # a restart may follow a change of directory
+    return parsed, os.path.join(os.getcwd(), base_directory(path))  # a restart may follow a change of directory

@@ -7,10 +7,11 @@ import os
 import stat
 from collections.abc import Callable, Mapping
 
-from jmsish._util.textio import read_text
+from jmsish._util.textio import decode_text
 from jmsish.broker.config.credentials import User
 from jmsish.broker.config.users import parse_users
 from jmsish.drivers.files import FileWatcher
+from jmsish.drivers.piped_files import read_file
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -30,7 +31,7 @@ class UsersFile:
             return
         self._watcher.changed()
         try:
-            users = parse_users(read_text(self._path, legacy=False))
+            users = parse_users(decode_text(read_file(self._path), legacy=False))
             mode = stat.S_IMODE(os.stat(self._path).st_mode)
         except OSError as error:
             raise ValueError(f"users_file {self._path!r}: {error.strerror or error}") from error

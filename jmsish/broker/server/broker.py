@@ -84,6 +84,8 @@ class ConnectionTap(Protocol):
 
     def attach(self, connection: ServerConnection) -> None: ...
 
+    def follow_restart(self, broker: Broker) -> None: ...
+
 
 class Broker:
     """The queues, exchanges, connections and timers of one broker.
