@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
 from functools import partial
 from typing import TypeVar
 
@@ -12,6 +11,7 @@ from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Body, Duration, check_integer, to_destination, to_positive_seconds
 from jmsish._api.deadline import bounded
+from jmsish._util.blocks import asynccontextmanager
 from jmsish._util.time import monotonic
 from jmsish.aio.concurrency import Scope, Semaphore, current_scope, has_ended
 from jmsish.aio.pool import CachingSession, ManagedConnection, SessionPool

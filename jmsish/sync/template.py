@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from functools import partial
 from typing import TypeVar
 
@@ -13,6 +12,7 @@ from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Body, Duration, check_integer, to_destination, to_positive_seconds
 from jmsish._api.deadline import bounded
+from jmsish._util.blocks import contextmanager
 from jmsish._util.time import monotonic
 from jmsish.app.context import DeliveryOptions, SendOptions, check_send_options, snapshot_message
 from jmsish.app.default_url import create_settings, describe_url, require_url
