@@ -14,6 +14,7 @@ from jmsish.client.operations import Interrupted, Procedure, StepFuture, close_q
 from jmsish.client.reattach import redirect_hint
 from jmsish.client.send_tracker import Completion, SendContext, is_abandoned, queued_messages
 from jmsish.codec.message.data_body import with_data_body
+from jmsish.codec.message.readdressing import Addressing, readdress
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source
 from jmsish.destination import Destination
@@ -79,12 +80,19 @@ class ClientProducer(LinkOwner):
 
         self.resend_queue: deque[tuple[bytes, SendContext]] = deque()
         """The sends that a connection loss interrupted, kept to be sent again on the new link."""
+        self._link_addressing = self.addressing
+        """The settings at the last attach, with which the messages in `resend_queue` are encoded."""
         self._resend_link: Link | None = None
         """The new link after a reconnect. It becomes `link` once `resend_queue` is empty, to keep sends in order."""
 
     @property
     def label(self) -> str:
         return f"producer of {self.destination or 'any destination'}"
+
+    @property
+    def addressing(self) -> Addressing:
+        connection = self.session.connection
+        return Addressing(connection.prefixes, connection.user_id)
 
     @property
     def max_message_size(self) -> int:
@@ -189,8 +197,9 @@ class ClientProducer(LinkOwner):
         """
         if deadline is None:
             deadline = self.session.connection.send_deadline()
+        encoded_with = self.addressing
         while (yield from self.wait_for_transaction(context, deadline)):
-            if self.post(payload, context):
+            if self.post(readdress(payload, encoded_with, self.addressing), context):
                 return
             yield from self.wait_for_credit(deadline)
 
@@ -334,7 +343,10 @@ class ClientProducer(LinkOwner):
                 context=self,
             )
         link.overtakes_dispositions = True  # Sends may pass earlier acknowledgements, which can then share one frame.
+        old = self._link_addressing
+        new = self._link_addressing = self.addressing
         if self.resend_queue:
+            self.resend_queue = deque((readdress(payload, old, new), context) for payload, context in self.resend_queue)
             self._resend_link = link
         else:
             self.link = link

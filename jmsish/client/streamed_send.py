@@ -13,6 +13,7 @@ from jmsish.client.send_tracker import Completion, SendContext
 from jmsish.codec import encode, encode_described
 from jmsish.codec.conditions import EngineStateError
 from jmsish.codec.message import ReceivedMessage
+from jmsish.codec.message.readdressing import readdress
 from jmsish.codec.states import ACCEPTED
 from jmsish.engine.link import Link
 from jmsish.engine.transfers import OutgoingStream
@@ -33,8 +34,9 @@ class StreamedSend:
         self._producer = producer
         self._session = producer.session
         self._context = context
-        self._head = head
-        """The sections before the body, from which a commit that is in doubt reads the message's ID."""
+        self.head = head
+        """The sections before the body. They change if `begin` waits through a failover."""
+        self._encoded_with = producer.addressing
         self._early_outcome: Future[Any] = StepFuture()
         """Completes if the broker settles the message before its last part is sent.
 
@@ -70,6 +72,7 @@ class StreamedSend:
             link = producer.link
             if link is not None and link.credit > 0 and link.remote_attached:
                 if connection.profile.accepts_streamed_sends:
+                    self.head = readdress(self.head, self._encoded_with, producer.addressing)
                     self._open_stream(link)
                 return True
             yield from producer.wait_for_credit(deadline)
@@ -110,7 +113,7 @@ class StreamedSend:
         # Until its last part is written, the message may be aborted, and its absence would suggest a rollback.
         controller = self._session.controller
         if controller is not None and not self._producer.is_mid_stream:
-            controller.last_streamed = self._head
+            controller.last_streamed = self.head
 
     def _track_outcome(self, stream: OutgoingStream) -> None:
         controller = self._session.controller
@@ -130,7 +133,8 @@ class StreamedSend:
         """
         stream = self.stream
         if stream is None:
-            yield from self._producer.send(self._join_parts(), self._context)
+            payload = readdress(self._join_parts(), self._encoded_with, self._producer.addressing)
+            yield from self._producer.send(payload, self._context)
             return
         deadline = self._session.connection.send_deadline()
         while stream.waiting:

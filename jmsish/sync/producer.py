@@ -165,7 +165,7 @@ class MessageProducer(BaseProducer, Closeable):
         if not driver.run(transfer.begin(message_size(head, size))):
             return
         try:
-            splitter = FrameSplitter(head, size, transfer.max_part_size)
+            splitter = FrameSplitter(transfer.head, size, transfer.max_part_size)
             for chunk in read_chunks(stream, splitter.chunk_size):
                 parts = splitter.add(chunk)
                 transfer.check_size(splitter.encoded_size)

@@ -1,11 +1,14 @@
 """Sends and streams that overlap with another send, a close or a failover."""
 
+import asyncio
 import io
 
 import pytest
 
 import jmsish
 from jmsish import aio
+from jmsish.codec.message import ReceivedMessage, encode_message
+from jmsish.codec.message.readdressing import Addressing, readdress
 from tests.support.jms.api import Api, SyncApi
 from tests.support.jms.blocking import TIMEOUT, inline, unwrap
 from tests.support.jms.steps import create_env, expect, result_or_error
@@ -109,6 +112,40 @@ async def test_bare_body_gets_the_prefix_of_the_new_broker() -> None:
             await settle()
             await producer.send("m2", destination="orders")
             await expect(await session.create_consumer("orders"), "m2 none")
+
+
+@pytest.mark.parametrize("kind", ["waiting", "streamed", "resent"])
+@pytest.mark.parametrize(("destination", "annotated"), [("orders", True), ("orders", False), ("topic://orders", True)])
+@simulated
+async def test_send_that_spans_a_failover_gets_the_prefixes_of_the_new_broker(kind, destination, annotated) -> None:
+    async def chunks():
+        yield b"m1"
+
+    first, second = Node(), Node()
+    old_url = f"{first.url}?jms.queuePrefix=a.&jms.topicPrefix=at."
+    new_url = f"{second.url}?jms.queuePrefix=b.&jms.topicPrefix=bt."
+    url = f"failover:({old_url},{new_url})"
+    async with (
+        aio.connect(url, jms_annotations=annotated, resend_in_flight=True) as connection,
+        aio.connect(new_url) as other,
+    ):
+        consumer = await (await other.create_session()).create_consumer(destination)
+        producer = await (await connection.create_session()).create_producer()
+        first.proxy.stays_down = True
+        first.cut()
+        while kind != "resent" and not connection._core.offline:
+            await asyncio.sleep(0)
+        body = {"stream": chunks()} if kind == "streamed" else {"message_or_body": b"m1"}
+        await producer.send(**body, destination=destination, reply_to="replies")
+        message = await consumer.receive(TIMEOUT)
+        assert message.body == b"m1"
+        assert message.jms_reply_to.name == "replies"
+
+
+def test_readdressed_message_names_the_new_user() -> None:
+    payload = encode_message(properties=["ID:1", b"alice", "orders"])
+    changed = readdress(payload, Addressing(("", ""), "alice"), Addressing(("", ""), "bob"))
+    assert ReceivedMessage(changed).properties()[:3] == ["ID:1", b"bob", "orders"]
 
 
 @pytest.mark.parametrize(
