@@ -8,7 +8,6 @@ from typing import Any
 
 import jmsish
 from jmsish._util.textio import parse_toml, read_text
-from jmsish.broker import BrokerConfig
 from jmsish.cli.commands.check_config import check, check_store
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.gc_tuning import CHECK_SECONDS, GCTuner, without_collection
@@ -95,8 +94,6 @@ def run(arguments: argparse.Namespace) -> int:
         raise UsageError("--as and --vhost require --check")
     raise_descriptor_limit()
     conserve_address_space()
-    config = read_config(arguments.config)
-    has_listeners = bool(config.get("listeners"))
     tls = tls_settings(arguments)
     timestamped_log = log_to_stderr(None if arguments.log_level else "warning")
     with without_collection():  # recovering a store creates many objects, and no garbage
@@ -107,9 +104,10 @@ def run(arguments: argparse.Namespace) -> int:
             profile=arguments.profile,
             engine=arguments.engine,
         )
+    config = broker._core.config
 
     def bind() -> None:
-        if not has_listeners or arguments.host is not None or arguments.port is not None:
+        if not config.listeners or arguments.host is not None or arguments.port is not None:
             tcp_port = DEFAULT_PORT if arguments.port is None else arguments.port
             broker.listen(arguments.host or "127.0.0.1", tcp_port, **tls)
         if arguments.ws_port is not None:
@@ -125,7 +123,7 @@ def run(arguments: argparse.Namespace) -> int:
             print(f"listening on {listener.url}{role}", flush=True)
         if broker.store is not None:
             print_error(f"persistent messages are stored in {broker.store}")
-        elif not BrokerConfig.from_mapping(config).router.is_router:
+        elif not config.router.is_router:
             print_error("messages are kept in memory only and are lost on exit; --store DIRECTORY keeps them")
         with GCTuner(broker._estimated_blocks) as tuner:
             while broker.is_running and not signals.wait(CHECK_SECONDS):
@@ -174,9 +172,7 @@ def reload(broker: jmsish.EmbeddedBroker) -> None:
         print_error(f"reload failed: {error}")
 
 
-def read_config(path: str | None) -> dict[str, Any]:
-    if path is None:
-        return {}
+def read_config(path: str) -> dict[str, Any]:
     try:
         config: dict[str, Any] = parse_toml(read_text(path, legacy=False))
     except ValueError as error:

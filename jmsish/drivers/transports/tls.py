@@ -9,10 +9,11 @@ import logging
 import ssl
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from jmsish.drivers.files import FileWatcher
+from jmsish.drivers.piped_files import as_regular_file
 
 ALPN: Final = "amqp"
 """The protocol name negotiated by ALPN (RFC 7301), which lets one port serve several protocols."""
@@ -29,8 +30,8 @@ def client_context(
     alpn: bool = True,
 ) -> ssl.SSLContext:
     """Build a client context. Raises ``ValueError`` naming the file or setting that is invalid."""
-    with _file_errors("tls_ca", ca):
-        context = ssl.create_default_context(cafile=ca)
+    with _file_errors("tls_ca", ca), as_regular_file(ca) if ca else nullcontext(ca) as ca_file:
+        context = ssl.create_default_context(cafile=ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if alpn:
         context.set_alpn_protocols([ALPN])
@@ -74,8 +75,8 @@ def server_context(
         context, ("certificate", certificate), ("key", key), _PasswordCallback("key_password", key_password)
     )
     if client_ca is not None:
-        with _file_errors("client_ca", client_ca):
-            context.load_verify_locations(cafile=client_ca)
+        with _file_errors("client_ca", client_ca), as_regular_file(client_ca) as ca_file:
+            context.load_verify_locations(cafile=ca_file)
         context.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
     return context
 
@@ -99,8 +100,12 @@ def _load_certificate(
     context: ssl.SSLContext, certificate: tuple[str, str], key: tuple[str, str | None], password: _PasswordCallback
 ) -> None:
     """Load a certificate and its key, each given as ``(setting name, path)``."""
-    with _file_errors(*certificate, key[1], key[0], password):
-        context.load_cert_chain(certificate[1], key[1], password)
+    with (
+        _file_errors(*certificate, key[1], key[0], password),
+        as_regular_file(certificate[1]) as certificate_file,
+        nullcontext() if key[1] is None else as_regular_file(key[1]) as key_file,
+    ):
+        context.load_cert_chain(certificate_file, key_file, password)
 
 
 _OPENSSL_REASONS: Final = {
