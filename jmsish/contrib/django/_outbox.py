@@ -55,7 +55,7 @@ class Outbox:
         from jmsish.contrib.django.models import OutboxMessage
 
         settings = read_settings()
-        row = create_row(destination, body, json, options, tracing=settings.options.get("tracing"))
+        row = create_row(destination, body, json, options, settings.validates_names, settings.options.get("tracing"))
         self._warn_of_other_transaction(settings.database)
         OutboxMessage.objects.using(settings.database).create(**row)
         wake_on_commit(settings.database)
@@ -86,7 +86,9 @@ class Outbox:
         from jmsish.contrib.django.models import OutboxMessage
 
         settings = read_settings()
-        rows = create_rows(destination, bodies, json, options, tracing=settings.options.get("tracing"))
+        rows = create_rows(
+            destination, bodies, json, options, settings.validates_names, settings.options.get("tracing")
+        )
         if not rows:
             return
         self._warn_of_other_transaction(settings.database)

@@ -42,6 +42,11 @@ class Settings(NamedTuple):
     """Functions or their dotted paths, like ``observers``. They may need models, so they are imported later."""
     observers: Sequence[Any]
 
+    @property
+    def validates_names(self) -> bool:
+        """The option ``validate_property_names``, which may also be in the URL."""
+        return self.template._settings.target.options.validate_property_names
+
 
 @cache
 def read_settings() -> Settings:

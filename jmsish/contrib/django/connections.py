@@ -100,6 +100,8 @@ def _close_with_thread() -> None:
 
 def call_with_blame(call: Callable[[], object]) -> object:
     """Make a call. Pause the worker instead of failing the message, if an error is a database's."""
+    if _opened.get() is None:
+        _forget_earlier_losses()
     opened = Counter(each.alias for each in connections.all(initialized_only=True) if each.connection is not None)
     token = _opened.set(opened)
     try:
@@ -120,6 +122,14 @@ def call_with_blame(call: Callable[[], object]) -> object:
         raise
     finally:
         _opened.reset(token)
+
+
+def _forget_earlier_losses() -> None:
+    """Clear the signs of an earlier message's failure, which Django keeps until it next connects to that database."""
+    for each in connections.all(initialized_only=True):
+        if each.connection is None and not each.in_atomic_block:
+            each.errors_occurred = False
+            each.closed_in_transaction = False
 
 
 def discard_connection(connection: Any) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from django.apps import apps
 from django.utils.module_loading import import_string, module_has_submodule
 
-from jmsish import Listeners, Worker
+from jmsish import Listeners, Worker, aio
 from jmsish.app.middleware import is_async
 from jmsish.contrib.django.conf import blame_key, read_settings
 from jmsish.contrib.django.connections import ConnectionManager
@@ -32,7 +32,7 @@ def create_worker(*app_labels: str, **options: Any) -> Worker:
     found: dict[int, Listeners] = {}  # by identity: one module may import another's listeners
     for app in map(apps.get_app_config, app_labels) if app_labels else apps.get_app_configs():
         module = import_module(f"{app.name}.listeners") if module_has_submodule(app.module, "listeners") else None
-        own = {id(each): each for each in getattr(module, "__dict__", {}).values() if type(each) is Listeners}
+        own = {id(each): each for each in getattr(module, "__dict__", {}).values() if _is_listener_set(each)}
         if app_labels and not own:
             raise LookupError(f"{app.name}.listeners does not exist, or has no jmsish.Listeners object")
         found |= own
@@ -58,6 +58,11 @@ def create_empty_worker(**options: Any) -> Worker:
     if settings.observers:
         worker.observer(manager.release_connections)
     return worker
+
+
+def _is_listener_set(value: object) -> bool:
+    # isinstance() would evaluate the module's lazy objects.
+    return issubclass(type(value), Listeners) and not issubclass(type(value), (Worker, aio.Worker))
 
 
 def _resolve(function: Any) -> Any:

@@ -6,7 +6,7 @@ from contextlib import ExitStack, contextmanager, suppress
 import django
 import pytest
 from django.core.management import CommandError, call_command
-from django.db import DatabaseError, connection, transaction
+from django.db import DatabaseError, connection, connections, transaction
 from django.db.backends.signals import connection_created
 from django.test import override_settings
 from shop.models import Invoice, Order
@@ -335,6 +335,49 @@ def test_worker_command_refuses_an_application_without_listeners(label, text):
 def test_worker_command_refuses_an_unknown_destination(only):
     with pytest.raises(CommandError, match="no listener is on queue://typo; the worker listens on queue://orders"):
         call_command("jmsish_worker", only=only)
+
+
+def test_worker_includes_a_subclass_of_listeners_but_no_other_worker(broker, monkeypatch, settings):
+    class Audited(jmsish.Listeners):
+        pass
+
+    settings.JMSISH = {"URL": broker.url}
+    candidates = {"audited": Audited(), "threaded": jmsish.Worker(broker.url), "aio": jmsish.aio.Worker(broker.url)}
+    for name, each in candidates.items():
+        each.listener(name)(lambda message: None)
+        monkeypatch.setattr(f"shop.listeners.{name}", each, raising=False)
+    with create_worker("shop") as worker:
+        assert {each.destination.name for each in worker.health.listeners} == {"orders", "audited"}
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")
+def test_earlier_messages_failed_login_does_not_pause_a_bad_message(project, broker, tmp_path):
+    worker = project.worker(broker.url)
+
+    @worker.listener("orders", dead_letter_on=(DatabaseError,), max_pause=1)
+    def handle(body: str):
+        if body == "bad":
+            Order.objects.create(total=None)
+        # This thread has its own object for the connection.
+        other = connections["other"]
+        other.settings_dict = {**other.settings_dict, "NAME": str(tmp_path / "missing" / "db")}
+        with suppress(DatabaseError):
+            other.ensure_connection()
+
+    publish(broker, "orders", "good", "bad")
+    health = run_until(worker, 2)
+    assert (health.processed, health.dead_lettered, health.paused) == (1, 1, 0)
+
+
+def test_outbox_follows_validate_property_names(broker, settings):
+    properties = {"x-request-id": "1"}
+    with pytest.raises(ValueError, match="validate_property_names"):
+        outbox.send("orders", "a", properties=properties)
+    settings.JMSISH = {"URL": broker.url, "OPTIONS": {"validate_property_names": False}}
+    outbox.send("orders", "a", properties=properties)
+    outbox.send_many("orders", [b"b"], properties=properties)
+    with outbox.relay():
+        assert [each.properties["x-request-id"] for each in take(broker.url, "orders", 2)] == ["1", "1"]
 
 
 def outer_middleware(context, call_next):
