@@ -39,7 +39,7 @@ _GAUGES: Final = {
 _COUNTERS: Final = {
     "enqueued": ("enqueued", "Messages added."),
     "dequeued": ("dequeued", "Messages acknowledged, dead-lettered, purged or dropped."),
-    "redelivered": ("redelivered", "Messages requeued with a higher delivery count."),
+    "redelivered": ("redelivered", "Failed deliveries, including those that dead-letter a message."),
     "dead_lettered": ("dead_lettered", "Messages that the broker dead-lettered."),
     "expired": ("expired", "Messages that expired."),
     "dropped": ("dropped", "Messages discarded because the queue was full."),
