@@ -111,6 +111,10 @@ def test_check_removes_only_its_own_dead_letters(server, names):
         drain_queue(server.url, queue)
         fill(server.url, queue, ["someone else's"])
     assert conformance.check(server.url, only=["outcome-rejected", "expiry-001"], timeout=TIMEOUT).passed == 2
+    options = {"queue_prefix": "staging.", "client_id": "me"}
+    assert not conformance.check(
+        server.url, only=["outcome-rejected", "topic-shared*"], timeout=TIMEOUT, **options
+    ).failed
     for queue in map(jmsish.Queue, names):
         assert drain_queue(server.url, queue, 1) == ["someone else's"]
 

@@ -148,6 +148,18 @@ def test_delayed_row_is_never_early_and_holds_up_no_other(server, project, queue
     assert len(project.stored_rows()) == (server.name == "rabbitmq")
 
 
+@on_brokers(*slow("broker-j-defaults"))
+@both_orders
+def test_relay_keeps_a_delayed_row_for_a_queue_that_cannot_hold_it(server, project, queue, order):
+    with project.transaction() as send:
+        send(queue, "in an hour", delivery_delay=3600)
+        send(queue, "in a second", delivery_delay=1)
+        send(queue, "now")
+    with project.relay(server.url, order=order):
+        assert sorted(drain_queue(server.url, queue, 2)) == ["in a second", "now"]
+    assert [error.split()[0] for error in project.errors] == ["delayed"]
+
+
 @on_brokers("classic-defaults")
 @both_orders
 @pytest.mark.parametrize(
