@@ -6,6 +6,7 @@ import inspect
 from typing import Any
 
 from jmsish._api.arguments import Duration
+from jmsish._api.hints import ONE_POSITIONAL_ARGUMENT
 from jmsish.aio.consumer import Listener, MessageConsumer
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Acknowledger, Session
@@ -18,7 +19,9 @@ from jmsish.otel.telemetry import Telemetry
 class TracedProducer(BaseTracedProducer, MessageProducer):
     """Records a span for each send."""
 
-    async def send(self, message_or_body: Any = ..., **settings: Any) -> None:
+    async def send(self, message_or_body: Any = ..., *_args: Any, **settings: Any) -> None:
+        if _args:
+            raise TypeError(ONE_POSITIONAL_ARGUMENT)
         operation = self._begin(settings)
         if operation is None:
             return await super().send(message_or_body, **settings)

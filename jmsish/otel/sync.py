@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from jmsish._api.arguments import Duration
+from jmsish._api.hints import ONE_POSITIONAL_ARGUMENT
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import BaseTracedConsumer, BaseTracedProducer, settlement_span
@@ -18,7 +19,9 @@ from jmsish.sync.session import Acknowledger, Session
 class TracedProducer(BaseTracedProducer, MessageProducer):
     """Records a span for each send."""
 
-    def send(self, message_or_body: Any = ..., **settings: Any) -> None:
+    def send(self, message_or_body: Any = ..., *_args: Any, **settings: Any) -> None:
+        if _args:
+            raise TypeError(ONE_POSITIONAL_ARGUMENT)
         operation = self._begin(settings)
         if operation is None:
             return super().send(message_or_body, **settings)

@@ -100,13 +100,21 @@ def test_indexing_an_unannotated_parameter_names_the_annotation(handler, list_si
     assert ("annotate the parameter as dict" in caplog.text) == has_hint
 
 
-def test_destination_before_the_message_names_the_keyword():
+@pytest.mark.parametrize("is_traced", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_destination_before_the_message_names_the_keyword(is_traced):
+    tracing = False
+    if is_traced:
+        pytest.importorskip("opentelemetry")
+        from jmsish.otel import Telemetry
+
+        tracing = Telemetry()
+
     async def send_with_asyncio(url):
-        async with jmsish.aio.connect(url, tracing=False) as connection:
+        async with jmsish.aio.connect(url, tracing=tracing) as connection:
             producer = await (await connection.create_session()).create_producer()
             await producer.send("orders", "x")
 
-    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, tracing=False) as connection:
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url, tracing=tracing) as connection:
         with pytest.raises(TypeError, match="destination=queue"):
             connection.create_session().create_producer().send(jmsish.Queue("orders"), "x")
         with pytest.raises(TypeError, match="destination=queue"):
