@@ -10,6 +10,7 @@ from typing import Any
 from jmsish._util.real_time_deadline import RealTimeDeadline
 from jmsish.client import links
 from jmsish.client.administration import Administration, OwnDeadline
+from jmsish.client.background import BackgroundProcedure
 from jmsish.client.connection_session import ConnectionSession
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.delegation import Delegation
@@ -174,6 +175,7 @@ class ClientConnection:
         self._provisioners = {Provisioner: self.provisioner}
         self.after_events: Callable[[], None] | None = None
         """Set by a provisioner: advances its background work, which no driver runs because no call waits for it."""
+        self._background: list[BackgroundProcedure] = []
         self.needs_credit: set[CreditGranter] = set()
         """Consumers whose credit `process` tops up once it has handled all events.
 
@@ -327,11 +329,22 @@ class ClientConnection:
                 self._on_disposition(event)
             elif event_type in _EVENT_HANDLERS:
                 _EVENT_HANDLERS[event_type](self, *event[1:])
+        handled = self._current_events
         self._current_events = []
+        if self._background:
+            self._advance_background(has_heard_broker=bool(handled))
         while self.needs_credit:
             self.needs_credit.pop().replenish()
         if self.after_events is not None:
             self.after_events()
+
+    def run_in_background(self, procedure: Procedure[None]) -> None:
+        """Start a procedure that no call waits for. Input and timers advance it."""
+        BackgroundProcedure(self, procedure, self._background).advance()
+
+    def _advance_background(self, has_heard_broker: bool = False) -> None:
+        for procedure in list(self._background):
+            procedure.advance(has_heard_broker)
 
     def _on_opened(self) -> None:
         remote = self.remote = self.engine.remote
@@ -522,6 +535,7 @@ class ClientConnection:
         for session in list(self.sessions):
             session.fail(error)
         self.sessions.clear()
+        self._advance_background()  # Their waits have ended, and no more input will come.
         self.discards.end()
         self._fail_sends_in_unhandled_events(error)
         self.connection_session.fail(error)

@@ -253,6 +253,8 @@ class ClientConsumer(LinkOwner):
         session = self.session
         if not session.connection.was_started or self.link is not self._prepared_link:
             return 0
+        if session.unattended_drains and self.find_pause() is not None:
+            return 0
         has_sibling = session.has_sibling(self) if session.shared_sources else False
         prefetch = self.redelivery.limit_prefetch(prefetch, has_sibling)
         if self.check_delivery is not None and prefetch > 1:
@@ -331,6 +333,11 @@ class ClientConsumer(LinkOwner):
         self.replenish()
         if self.closed and self not in self.session.consumers:  # Until then, its close is still running.
             self.detach_if_unused()
+
+    def find_pause(self) -> Future[None] | None:
+        """Return a future for the end of an unattended drain of this consumer's queue, if any; see `requeue`."""
+        drains = self.session.unattended_drains
+        return next((end for other, end in drains.items() if other.source_key == self.source_key), None)
 
     # Incoming deliveries
 
@@ -463,6 +470,21 @@ class ClientConsumer(LinkOwner):
         if (order := self.session.deliveries.order) is not None:
             order.on_put_back(self, delivery)
 
+    def undo_receive(self) -> None:
+        """Keep the latest message from being consumed unseen, because an interrupt has ended its receive."""
+        controller, deliveries = self.session.controller, self.session.deliveries
+        if controller is not None:
+            if controller.has_work:
+                controller.set_rollback_only(JMSError("an interrupt ended a receive", scope="transaction"))
+        elif deliveries.delivered and next(reversed(deliveries.delivered.values())).link is self.link:
+            _, delivery = deliveries.delivered.popitem()
+            if self.can_buffer_again(delivery):
+                self.unsettled -= 1
+                self.delivered_count -= 1
+                self.put_back(delivery)
+            else:
+                deliveries.settle(delivery, RELEASED)
+
     def receive_now(self) -> Delivery | None:
         """Deliver a buffered message now. Return None if that is not possible; the caller must then run `receive`."""
         session = self.session
@@ -473,12 +495,18 @@ class ClientConsumer(LinkOwner):
         controller = session.controller
         if (controller is not None and controller.accepted is None and not self.is_shared) or session.is_listening:
             return None
+        if session.unattended_drains and self.find_pause() is not None:
+            return None
+        if session.check_caller is not None:
+            session.check_caller()
         # The same as `_deliver_next`, without the cost of that call for every message.
         if (delivery := self.take()) is not None:
             session.deliveries.on_delivered(self, delivery)
         return delivery
 
     def _deliver_next(self, read: ReadBody | None = None) -> Delivery | None:
+        if self.session.check_caller is not None:
+            self.session.check_caller()
         delivery = self.take()
         if delivery is None:
             return None
@@ -518,6 +546,10 @@ class ClientConsumer(LinkOwner):
         while True:
             if self.closing or not ((wait and session.is_ready) or (yield from self._wait_ready(deadline, wait))):
                 return None
+            if session.unattended_drains and (pause := self.find_pause()) is not None:
+                if has_timed_out or not (yield from self._wait_for_pause(pause, deadline, wait)):
+                    return None
+                continue
             if connection.started:
                 if self.buffer and (delivery := self._deliver_next(read)) is not None:
                     return delivery
@@ -533,7 +565,7 @@ class ClientConsumer(LinkOwner):
                         if not wait:
                             raise
                 self._check_failure()
-                if self.buffer or self.closing:
+                if self.buffer or self.closing or (session.unattended_drains and self.find_pause() is not None):
                     continue
                 if not wait:
                     return (yield from (self._poll_briefly(read) if has_timed_out else self._poll(read)))
@@ -591,8 +623,19 @@ class ClientConsumer(LinkOwner):
                 if not wait or not (connection.offline or (controller is not None and controller.is_unreachable)):
                     raise
 
+    def _wait_for_pause(self, pause: Future[None], deadline: float | None, wait: bool) -> Procedure[bool]:
+        """Wait for an unattended drain. At the deadline, a receive gets False, and a poll raises as for its own."""
+        if not wait:
+            yield pause, self.session.connection.request_deadline()
+        elif not (yield from self._wait_for_delivery(deadline)):
+            return False
+        self._check_failure()
+        return True
+
     def _wait_for_delivery(self, deadline: float | None) -> Procedure[bool]:
         """Wait for `wake_receiver`. Return False on timeout."""
+        if self.session.check_caller is not None:
+            self.session.check_caller()
         waiter: Future[None] = StepFuture()
         self.waiter = waiter
         engine_session = self.session.engine_session

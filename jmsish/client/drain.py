@@ -48,6 +48,10 @@ class LinkDrain:
         """
 
     @property
+    def is_pending(self) -> bool:
+        return self.future is not None and not self.future.done()
+
+    @property
     def may_be_unread(self) -> bool:
         """Whether the broker has not responded to the last request, and so may not have read it yet.
 

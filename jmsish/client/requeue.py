@@ -4,42 +4,74 @@ A requeue has three steps, which preserve the order. It drains the affected cons
 returns all messages in arrival order, and only then grants credit again. Commit, rollback, recover and close all work
 this way. They differ in how the messages that the application has received go back: by a disposition, or by rolling
 back the transaction. `redelivery` lists the brokers that need another algorithm.
+
+A call can end early at any wait. What has arrived then goes back at once, and the drains go on *unattended*. Until they
+end, the session delivers nothing from those queues, because a message in flight would overtake the returned ones. Late
+arrivals go back together at that end. One by one, they would go round for as long as a broker ignored the drain.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from concurrent.futures import Future
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.operations import Procedure
+from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.engine.delivery import Delivery
+from jmsish.errors import JMSError
 
 if TYPE_CHECKING:
     from jmsish.client.session import ClientSession
 
 
 class RequeueOperation:
-    """One requeue, as a context manager. Its exit returns the messages if `finish` has not, and ends the drains."""
+    """One requeue, as a context manager. Its exit does without waiting whatever is left to do."""
+
+    failed: Sequence[Delivery] = ()
+    """The messages that the application has received. Only these have their delivery count raised."""
+    _has_returned = False
+    _has_finished = False
 
     def __init__(self, session: ClientSession, consumers: list[ClientConsumer]) -> None:
         self._session = session
         self._consumers = consumers
-        self.failed: Sequence[Delivery] = ()
-        """The messages that the application has received. Only these have their delivery count raised."""
-        self._has_returned = False
 
     def __enter__(self) -> RequeueOperation:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        if not self._has_returned and (self._consumers or self.failed):
+        if not (self._consumers or self.failed):
+            return
+        session = self._session
+        if session.unattended_drains:
+            self._consumers = [each for each in self._consumers if each not in session.unattended_drains]
+        if not self._has_returned:
             self._return_messages()
+        unfinished = []
         for consumer in self._consumers:
-            consumer.end_drain()
+            # The search for stranded messages keeps its timeout from the caller, and can so leave a drain pending.
+            if (not self._has_finished or consumer.drain.is_pending) and _can_go_on_unattended(consumer):
+                unfinished.append(consumer)
+            else:
+                consumer.end_drain()
+        if unfinished:
+            _run_unattended(session, unfinished, RequeueOperation(session, unfinished)._finish_unattended())
+
+    def start_drains(self) -> None:
+        """Request the drains. The consumers get no credit until the requeue ends."""
+        for consumer in self._consumers:
+            if consumer not in self._session.unattended_drains:
+                consumer.start_requeue()
 
     def drain(self, deadline: float | None) -> Procedure[None]:
-        """Wait until nothing is in flight to the consumers. They get no credit until the requeue ends."""
+        """Start the drains, and wait until nothing is in flight to the consumers."""
+        if self._session.unattended_drains:
+            self.start_drains()  # If this wait ends early, the other consumers need theirs.
+            for consumer in self._consumers:
+                while (pause := consumer.find_pause()) is not None:
+                    yield pause, deadline
         drains = [(consumer.drain, consumer.start_requeue()) for consumer in self._consumers]
         for drain, future in drains:
             yield from drain.wait(future, deadline)
@@ -54,9 +86,82 @@ class RequeueOperation:
         self._return_messages()
         if (order := self._session.deliveries.order) is not None:
             yield from order.free_stranded(self._consumers, deadline)
+        self._has_finished = True
+
+    def release_unread(self) -> None:
+        """Return the unread messages that have arrived so far."""
+        if any(consumer.buffer for consumer in self._consumers):
+            self._session.deliveries.return_to_broker(self._consumers)
 
     def _return_messages(self) -> None:
         self._has_returned = True
         # Last to first, because a message that its consumer keeps goes to the front of the buffer.
         returned = [each for each in reversed(self.failed) if not each.link.context.redelivery.keep_failed(each)]
         self._session.deliveries.return_to_broker(self._consumers, returned[::-1])
+
+    def _finish_unattended(self) -> Procedure[None]:
+        session = self._session
+        discharge = None if session.controller is None else session.controller.last_discharge
+        try:
+            for consumer in self._consumers:
+                yield from _finish_drain(consumer)
+            # Credit could otherwise fetch the released messages before the rolled-back ones are in the queue.
+            if discharge is not None and not discharge.done():
+                yield discharge, None
+            yield from self.confirm_drains(None)
+        finally:
+            self.release_unread()
+        if (order := session.deliveries.order) is not None:
+            yield from order.free_stranded(self._consumers, None)
+
+
+def fetch_returned(consumer: ClientConsumer) -> Procedure[None]:
+    """Drain a consumer that keeps its buffer, to fetch a message that belongs in front. None may overtake that."""
+    session = consumer.session
+    try:
+        yield from consumer.drain.wait(consumer.start_drain(), session.connection.request_deadline())
+    finally:
+        if consumer.drain.is_pending and _can_go_on_unattended(consumer):
+            _run_unattended(session, [consumer], _finish_drain(consumer))
+        else:
+            consumer.end_drain()
+
+
+def _can_go_on_unattended(consumer: ClientConsumer) -> bool:
+    if not consumer.drain.withholds_credit or consumer.link is None or consumer.session.closed:
+        return False
+    # A holder, such as a worker, reads the buffer itself, and closes a consumer whose call has failed.
+    if consumer.held is not None or consumer.browsing:
+        return False
+    # A detach returns whatever is in flight.
+    return not consumer.closed or bool(consumer.unsettled or consumer.in_transaction)
+
+
+def _finish_drain(consumer: ClientConsumer) -> Procedure[None]:
+    drain = consumer.drain
+    if drain.future is not None:
+        with suppress(JMSError):  # One consumer's failure leaves the other drains to be done.
+            # After a completed drain, the search for stranded messages may have granted credit again.
+            yield from drain.wait(drain.future if drain.is_pending else drain.start(consumer.link), None)
+
+
+def _run_unattended(session: ClientSession, consumers: list[ClientConsumer], rest: Procedure[None]) -> None:
+    """Pause the consumers' queues while the connection runs `rest`, and then end the drains."""
+
+    def run() -> Procedure[None]:
+        pause: Future[None] = StepFuture()
+        session.unattended_drains.update(dict.fromkeys(consumers, pause))
+        try:
+            yield from rest
+        finally:
+            for consumer in consumers:
+                session.unattended_drains.pop(consumer, None)
+                consumer.end_drain()
+            for consumer in session.consumers:
+                consumer.replenish()
+                consumer.wake_receiver()
+                if consumer.listening:
+                    session.schedule_listener(consumer)
+            complete(pause)
+
+    session.connection.run_in_background(run())

@@ -100,6 +100,8 @@ class ClientSession:
         self.resume_points: dict[Destination, Any] = {}
         """The `resume_point` of an earlier consumer, which the next consumer of that destination takes over."""
         self._round_trips: set[RoundTrip] = set()
+        self.unattended_drains: dict[ClientConsumer, Future[None]] = {}
+        """The consumers whose requeue has lost its caller, each with a future for its end; see `requeue`."""
 
         self.controller = TransactionController(connection, self) if mode is AcknowledgeMode.TRANSACTED else None
         self.check_caller: Callable[[], None] | None = None
@@ -370,6 +372,8 @@ class ClientSession:
         """Return the consumers whose listener can be called now, and drop the candidates without a message."""
         candidates = self._listener_candidates
         ready = [consumer for consumer in candidates if consumer.listening and consumer.buffer and not consumer.closing]
+        if self.unattended_drains:
+            ready = [consumer for consumer in ready if consumer.find_pause() is None]
         if len(ready) != len(candidates):
             self._listener_candidates = dict.fromkeys(ready)
         return self.backoff.select(ready, self.connection.now) if self.backoff.streaks else ready
@@ -598,23 +602,27 @@ class ClientSession:
         """Discard the transaction's sends, and requeue the messages that it received and those buffered after them."""
         controller = self.transaction()
         controller.orphaned = False
-        consumers = self.consumers_of(controller.sources)
-        requeue = RequeueOperation(self, consumers)
         drain_error: JMSError | None = None
-        if controller.has_work:
-            yield from self._finish_streamed_receives(controller)
-            try:
-                yield from requeue.drain(self.connection.request_deadline())
-            except JMSError as error:
-                if self.failure is not None or self.closed or isinstance(error, Interrupted):
-                    raise
-                drain_error = error  # A timeout or a failed consumer must not leave the work for a later commit.
-            self.check()
-        if controller.loss is not None:  # The broker has already rolled back.
-            controller.loss = None
-            yield from self._requeue_after_rollback()
-        elif controller.has_work:
-            with requeue:
+        with RequeueOperation(self, self.consumers_of(controller.sources)) as requeue:
+            if controller.has_work:
+                try:
+                    yield from self._finish_streamed_receives(controller)
+                    yield from requeue.drain(self.connection.request_deadline())
+                except BaseException as error:
+                    if not isinstance(error, JMSError) or isinstance(error, Interrupted):
+                        self.roll_back_nowait()  # First, or another consumer would get the unread messages ahead.
+                        raise
+                    if self.failure is not None or self.closed:
+                        raise
+                    drain_error = error  # After a timeout or a consumer's failure, the broker may still respond.
+                self.check()
+            if controller.loss is not None:  # The broker has already rolled back.
+                controller.loss = None
+                yield from self._requeue_after_rollback()
+            elif controller.has_work:
+                if self.connection.behind_router and drain_error is None:
+                    # Dispatch shuffles a range of releases, and lets credit overtake it. The discharge separates them.
+                    requeue.release_unread()
                 try:
                     yield from controller.discharge(commit=False)
                     self._trace_discharge("rolled_back")
@@ -625,6 +633,21 @@ class ClientSession:
                     yield from requeue.finish(self.connection.request_deadline())
         if drain_error is not None:
             raise drain_error
+
+    def roll_back_nowait(self) -> None:
+        """Write the rollback of whatever work is open, and leave the drains unattended."""
+        controller = self.controller
+        if controller is None or self.closed or self.failure is not None:
+            return
+        sources = controller.sources if controller.loss is None else self._consumers_by_source
+        with RequeueOperation(self, self.consumers_of(sources)) as requeue:
+            requeue.start_drains()
+            controller.loss = None
+            if controller.has_work:
+                controller.send_rollback()
+                self._trace_discharge("rolled_back")
+            self._end_transaction(is_rolled_back=True)
+            requeue.failed = self.deliveries.take_unacknowledged()
 
     def _requeue_after_rollback(self, sources: Iterable[Hashable] = ()) -> Procedure[None]:
         """Requeue the unread messages from `sources`, so that they do not overtake the rolled-back ones.
@@ -641,7 +664,7 @@ class ClientSession:
         if self.deliveries.order is not None:
             self.deliveries.order.on_transaction_ended(is_rolled_back)
         if self.controller is not None:
-            self.controller.orphaned = False
+            self.controller.orphaned = self.controller.awaits_rollback = False
         if self.connection.trace is not None:
             self.connection.trace.forget_transaction(self)
         enlisted, self.enlisted_consumers = self.enlisted_consumers, []

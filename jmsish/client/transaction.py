@@ -148,6 +148,8 @@ class TransactionController:
         """
         self.rollback_reason: JMSError | None = None
         """Why the open transaction may be incomplete at the broker, and so must not be committed."""
+        self.awaits_rollback = False
+        """Whether the application has asked for a rollback that could not be sent yet."""
         self.is_unreachable = False
         """Whether the control link was lost on its way to the broker. The connection's timer calls `retry_attach`."""
         self._retry_at = 0.0
@@ -282,6 +284,7 @@ class TransactionController:
             _log.warning("a transaction was lost with %d messages sent in it: %s", self.sent, cause)
             self.loss = cause
         self._unsent_commands.clear()
+        fail(self.last_discharge, cause)  # Its call may have left.
         self.link = None
         self._reset()
 
@@ -310,6 +313,13 @@ class TransactionController:
     def set_rollback_only(self, reason: JMSError) -> None:
         self.rollback_reason = self.rollback_reason or reason
         complete(self._confirmed)
+
+    def fail_next_commit(self, reason: JMSError) -> None:
+        """Make the commit that is about to run raise, even if it has no work."""
+        if self.has_work:
+            self.set_rollback_only(reason)
+        else:
+            self.loss = self.loss or reason
 
     def _in_doubt_error(self, text: str, cause: JMSError | None) -> TransactionInDoubtError:
         """Return an error with the details that help the application find out whether the commit succeeded."""
@@ -480,10 +490,23 @@ class TransactionController:
 
     def refuse_commit(self, reason: JMSError) -> Procedure[None]:
         """Roll back in place of a commit, and raise `TransactionRolledBackError`."""
-        with suppress(OperationTimeoutError):  # No commit is sent, so the outcome needs no response.
+        try:
             yield from self.discharge(commit=False)
+        except OperationTimeoutError:
+            pass  # No commit is sent, so the outcome needs no response.
+        except JMSError:
+            raise
+        except BaseException:
+            self.loss = reason  # After an interrupt, a repeated commit would succeed with nothing in it.
+            raise
         text = f"the transaction was rolled back: {reason}"
         raise wrap_error(TransactionRolledBackError, text, reason, "transaction")
+
+    def send_rollback(self) -> None:
+        """Roll back and declare the next transaction, without waiting. The next work waits for the declare."""
+        self._send_discharge(commit=False)
+        self._discharging = self._summary = None
+        self._declare()
 
     def close(self) -> Procedure[None]:
         """Roll back the open transaction without declaring another."""

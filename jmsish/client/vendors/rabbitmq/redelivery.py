@@ -12,6 +12,7 @@ from hashlib import blake2b
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
 from jmsish.client.redelivery import Requeue, is_taken_back, with_delivery_count
+from jmsish.client.requeue import fetch_returned
 from jmsish.client.vendors.rabbitmq.deaths import is_dead_letter, is_exempt_dead_letter
 from jmsish.client.vendors.rabbitmq.delay import has_just_waited
 from jmsish.client.vendors.rabbitmq.returns import counted_release
@@ -108,10 +109,7 @@ class AvoidReleases(Requeue):
             tracker.settle(delivery, MODIFIED_FAILED)
             if consumer.buffer or link.credit or (consumer.listening and consumer.session.has_sibling(consumer)):
                 link.flow(link.credit + 1)  # Fetch it again before any later message is delivered.
-                try:
-                    yield from consumer.drain_once()
-                finally:
-                    consumer.replenish()
+                yield from fetch_returned(consumer)
 
     def on_arrival(self, delivery: Delivery) -> bool:
         if self.consumer.resume_point is not None:

@@ -1,0 +1,60 @@
+"""A requeue whose caller has left, beside a broker that answers its drain late or never."""
+
+import pytest
+
+from tests.support.protocol.peer import Peer
+
+
+@pytest.fixture
+def peer():
+    return Peer(request_timeout=10)
+
+
+@pytest.fixture
+def consumer(peer):
+    """A consumer whose rollback of m1 was interrupted in its drain, while m2 was unread."""
+    consumer = peer.consumer(peer.session())
+    peer.enqueue(2)
+    peer.receive(consumer, 1)
+    peer.answers_drains = False
+    peer.take_log()
+    rollback = consumer.session.rollback()
+    next(rollback)
+    with pytest.raises(KeyboardInterrupt):
+        rollback.throw(KeyboardInterrupt())
+    return consumer
+
+
+def test_rollback_is_written_at_once_and_before_the_release(peer, consumer):
+    assert peer.take_log() == ["drain", "rollback", "declare", "released 1"]
+
+
+def test_late_arrivals_are_held_until_a_repeated_drain_is_answered(peer, consumer):
+    peer.take_log()
+    peer.enqueue(2, 3)
+    assert peer.run(consumer.receive(1.0)) is None
+    peer.answers_drains = True
+    peer.core.tick(1)
+    assert peer.take_log() == ["drain", "released 2-3", "credit 10"]
+
+
+def test_drain_that_is_never_answered_ends_with_one_release(peer, consumer):
+    peer.take_log()
+    for second in range(1, 4):
+        peer.enqueue(1, 2 + second)
+        peer.core.tick(second)
+    peer.core.tick(11)
+    assert [line for line in peer.take_log() if line != "drain"] == ["released 2-4", "credit 10"]
+    peer.enqueue(1)
+    assert peer.run(consumer.receive(None)).context.body == "m1"
+
+
+def test_silent_broker_does_not_end_the_drain(peer, consumer):
+    peer.core.tick(20)
+    peer.core.tick(40)
+    assert "credit 10" not in peer.take_log()
+
+
+def test_lost_connection_ends_the_drain(peer, consumer):
+    peer.core.receive_eof()
+    assert consumer.find_pause() is None
