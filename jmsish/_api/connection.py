@@ -11,6 +11,7 @@ from typing_extensions import Unpack
 from jmsish._api.listeners import EventListener, ExceptionListener, check_listener
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish.client.connection import ClientConnection
+from jmsish.client.login.handshake import check_client_id
 from jmsish.errors import IllegalStateError
 from jmsish.options import ConnectionTarget, OptionKeywords, parse_url
 from jmsish.options.keywords import Password
@@ -55,6 +56,8 @@ class BaseConnection:
 
     @client_id.setter
     def client_id(self, client_id: str) -> None:
+        if not isinstance(client_id, (str, type(None))):
+            check_client_id(client_id)  # within the step, its TypeError would count as an interrupt
         self._driver.call(self._core.set_client_id, client_id)
 
     @property

@@ -34,6 +34,16 @@ class InputPending(SendBlocked):
     """
 
 
+class ReadTimeout(TimeoutError):
+    """A read has ended without data. A plain ``TimeoutError`` may be a signal handler's, which must propagate."""
+
+
+def check_system_error(error: OSError) -> None:
+    """Raise ``error`` again if it is a signal handler's ``TimeoutError``. A non-blocking socket's has a number."""
+    if isinstance(error, TimeoutError) and error.errno is None:
+        raise error
+
+
 class LayerError(ConnectionLostError):
     """The TLS or WebSocket layer failed while decoding input."""
 
@@ -65,14 +75,14 @@ class Transport(Protocol):
         """Wait for data and return it, or ``b""`` at end of input.
 
         Raises:
-            TimeoutError: ``timeout`` seconds have passed, or ``interrupt`` was called.
+            ReadTimeout: ``timeout`` seconds have passed, or ``interrupt`` was called.
         """
 
     def recv_nowait(self) -> bytes | None:
         """Return the available data, None if there is none, or ``b""`` at end of input."""
 
     def interrupt(self) -> None:
-        """Make the current or next blocking ``recv`` raise ``TimeoutError``."""
+        """Make the current or next blocking ``recv`` raise ``ReadTimeout``."""
 
     def close(self) -> None:
         """Close both directions. A blocked ``recv`` returns ``b""``. Idempotent."""

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from jmsish._util.time import monotonic
 from jmsish.drivers.threads import log_exception, release
-from jmsish.drivers.transports.base import LOW_WATER
+from jmsish.drivers.transports.base import LOW_WATER, ReadTimeout
 from jmsish.errors import ConnectionLostError
 
 _log = logging.getLogger("jmsish.drivers")
@@ -105,7 +105,7 @@ class PipeEnd:
                 return data
             if self._interrupted:
                 self._interrupted = False
-                raise TimeoutError("interrupted")
+                raise ReadTimeout("interrupted")
             self._wait(deadline)
 
     def _wait(self, deadline: float | None) -> None:
@@ -120,7 +120,7 @@ class PipeEnd:
             woken = self._signal.acquire(timeout=min(max(deadline - monotonic(), 0.0), threading.TIMEOUT_MAX))
         self._waiting = False
         if not woken and not (self._chunks or self._ended or self._closed):
-            raise TimeoutError(f"timed out waiting for data from {self.peer}")
+            raise ReadTimeout(f"timed out waiting for data from {self.peer}")
 
     def set_reader(self, callback: Callable[[], None] | None) -> None:
         """Set a callback for the arrival of data or end of input. It runs at once if either is pending.

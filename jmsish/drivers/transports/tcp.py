@@ -24,7 +24,7 @@ from typing import Any
 
 from jmsish._util.time import monotonic
 from jmsish.drivers.threads import SpinWait, Wakeup
-from jmsish.drivers.transports.base import InputPending, LayerError, SendBlocked
+from jmsish.drivers.transports.base import InputPending, LayerError, ReadTimeout, SendBlocked, check_system_error
 from jmsish.drivers.transports.layers import (
     LAYER_FAILURES,
     Layer,
@@ -104,6 +104,7 @@ def connect_tcp(
             connected.close()
             raise
     except (OSError, UnicodeError) as error:
+        _check_connect_error(error)
         route = peer if proxy is None else f"{peer} through the proxy {first_hop}"
         raise ConnectionLostError(f"cannot connect to {route}: {describe_connect_error(error, timeout)}") from error
     layer: Layer | None = None
@@ -118,6 +119,7 @@ def connect_tcp(
         cause = error if isinstance(error, OSError) else error.__cause__
         if not isinstance(cause, OSError):
             raise
+        _check_connect_error(cause)
         stage = f"the proxy {first_hop}" if layer is None else handshake_stage(layer)
         raise ConnectionLostError(f"cannot connect to {peer}: {stage}: {_describe_error(cause, timeout)}") from cause
     except BaseException:
@@ -165,10 +167,17 @@ def connect_socket(host: str, port: int, deadline: float | None) -> socket.socke
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except OSError as error:
             sock.close()
+            _check_connect_error(error)
             failure = error
         else:
             return sock
-    raise failure or TimeoutError
+    raise failure or TimeoutError("timed out")
+
+
+def _check_connect_error(error: Exception) -> None:
+    """Raise a signal handler's ``TimeoutError`` again. Only its text tells a blocking socket's own from that."""
+    if type(error) is TimeoutError and error.args != ("timed out",):
+        check_system_error(error)
 
 
 def describe_connect_error(error: BaseException, timeout: float | None = None, stage: str = " (stage: connect)") -> str:
@@ -309,6 +318,7 @@ class SocketTransport:
             if sent < len(data):
                 self._write_remaining(memoryview(data)[sent:], deadline, yield_to_input)
         except OSError as error:
+            check_system_error(error)
             if self._closed:
                 raise ConnectionLostError(f"the connection to {self.peer} was closed while sending") from error
             raise ConnectionLostError(f"the connection to {self.peer} failed: {_describe_error(error)}") from error
@@ -322,7 +332,7 @@ class SocketTransport:
             remaining = stall if deadline is None else min(stall, deadline - now)
             ready = wait_writable(self._socket, max(remaining, 0.0), yield_to_input)
             if not ready and remaining == stall:
-                raise TimeoutError(f"the peer has read nothing for {self.stall_timeout:g} s")
+                raise TimeoutError(errno.ETIMEDOUT, f"the peer has read nothing for {self.stall_timeout:g} s")
             if ready != selectors.EVENT_WRITE:
                 self._unsent = data
                 raise InputPending if ready else SendBlocked
@@ -376,12 +386,12 @@ class SocketTransport:
         if not ready:
             ready = self._poll.poll(None if deadline is None else max(deadline - monotonic(), 0.0) * 1000)
         if not ready:
-            raise TimeoutError(f"timed out waiting for data from {self.peer}")
+            raise ReadTimeout(f"timed out waiting for data from {self.peer}")
         if len(ready) > 1 or ready[0][0] != self._descriptor:
             self._wakeup.clear()
         if self._interrupted and not self._closed:
             self._interrupted = False
-            raise TimeoutError("interrupted")
+            raise ReadTimeout("interrupted")
 
     def _read(self) -> bytes | None:
         try:
@@ -391,6 +401,7 @@ class SocketTransport:
             self.read_data = False
             return None
         except OSError as error:
+            check_system_error(error)
             self._ended = True
             if self._closed:
                 return b""
