@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from jmsish._api.base import FactoryMethods
@@ -49,7 +47,6 @@ class BaseSession(FactoryMethods):
     def __init__(self, core: ClientSession) -> None:
         self._core = core
         self._acknowledger = self._acknowledger_class(self, None)
-        self._in_transaction_block = False
 
     @property
     def transacted(self) -> bool:
@@ -65,16 +62,6 @@ class BaseSession(FactoryMethods):
     def is_closed(self) -> bool:
         """Whether the session was closed, by the application or by a failure."""
         return self._core.closed or self._core.failure is not None
-
-    @contextmanager
-    def _transaction_block(self) -> Iterator[None]:
-        if self._in_transaction_block:
-            raise IllegalStateError("transaction() blocks cannot be nested: the inner one would commit the outer one")
-        self._in_transaction_block = True
-        try:
-            yield
-        finally:
-            self._in_transaction_block = False
 
     def _validates_property_names(self) -> bool:
         return self._core.connection.options.validate_property_names
@@ -98,6 +85,11 @@ class BaseSession(FactoryMethods):
         """Wait for unconfirmed sends, leaving time to roll back if they stay so, and commit."""
         yield from deadline.early().bound(self._core.transaction().wait_for_sends())
         yield from deadline.bound(self._core.commit())
+
+    def _finish_in_background(self, close: Procedure[None]) -> None:
+        """Run a close whose caller was interrupted. A half-closed session or consumer would keep its messages."""
+        self._driver.call(self._core.connection.run_in_background, close)
+        self._driver.flush_nowait()
 
     def _schedule_flush(self) -> None:
         """Schedule a write for frames that no caller waits for. In a transaction, they can wait for the commit."""

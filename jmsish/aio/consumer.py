@@ -179,10 +179,15 @@ class MessageConsumer(BaseConsumer, Closeable):
         session = self._session
         session._driver.call(self._core.begin_close)
         listeners = session._listeners
-        if listeners is not None and listeners.consumer is self._core and not listeners.is_within_listener:
-            await listeners.wait_until_idle()
-        deadline = Deadline.for_close(session._core.connection)
-        await self._wait_for_receive(deadline.early().remaining())
+        try:
+            if listeners is not None and listeners.consumer is self._core and not listeners.is_within_listener:
+                await listeners.wait_until_idle()
+            deadline = Deadline.for_close(session._core.connection)
+            await self._wait_for_receive(deadline.early().remaining())
+        except asyncio.CancelledError:
+            deadline = Deadline.for_close(session._core.connection)
+            await session._driver.run_after_cancellation(deadline.bound(self._core.close()))
+            raise
         await session._driver.run(deadline.bound(self._core.close()))
 
     async def _wait_for_receive(self, timeout: float | None) -> None:

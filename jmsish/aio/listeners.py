@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from jmsish._api.listeners import NO_AUTOMATIC_ROLLBACK
 from jmsish.aio.session_guard import LISTENER_CALL
 from jmsish.client.consumer import ClientConsumer
-from jmsish.drivers.client.aio_callbacks import is_cancelled
+from jmsish.drivers.client.aio_callbacks import TRANSACTION_BLOCKS, is_cancelled
 from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.client.callbacks import reject_coroutine
 from jmsish.drivers.threads import log_exception
@@ -66,6 +66,7 @@ class ListenerTask:
             raise IllegalStateError(f"cannot {action} inside its own listener: do it from another task")
 
     async def _run(self) -> None:
+        TRANSACTION_BLOCKS.set(None)
         session = self._session
         driver, core = session._driver, session._core
         while True:

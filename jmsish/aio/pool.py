@@ -240,7 +240,7 @@ class CachingSession:
         """
         session = self.session
         await session._driver.catch_up()
-        if session.is_closed:
+        if session.is_closed or session._core.closing:
             deadline = _no_wait(session._connection)
             with suppress(JMSError):
                 await session._close(deadline, callback_deadline=deadline)

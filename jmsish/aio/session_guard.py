@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final
 
+from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.errors import ConcurrencyError
 
 LISTENER_CALL: Final[ContextVar[object]] = ContextVar("jmsish_listener_call", default=None)
@@ -20,7 +23,16 @@ class SessionGuard:
     which creates a task before Python 3.12.
     """
 
-    __slots__ = ("_depth", "_delegate", "_delegate_depth", "_owner", "_waiters", "is_polling", "listener_call")
+    __slots__ = (
+        "_depth",
+        "_delegate",
+        "_delegate_depth",
+        "_owner",
+        "_pending",
+        "_waiters",
+        "is_polling",
+        "listener_call",
+    )
 
     def __init__(self) -> None:
         self._owner: asyncio.Task[Any] | None = None
@@ -29,6 +41,7 @@ class SessionGuard:
         self._delegate_depth = 0
         self.listener_call: object = None
         """Identifies the running listener call, or is None."""
+        self._pending: list[Callable[[], None]] = []
         self._waiters: list[asyncio.Future[None]] = []
         self.is_polling = False
         """Whether the listener task holds the guard only to check for a message.
@@ -84,6 +97,9 @@ class SessionGuard:
                 self._delegate_depth -= 1
                 if not self._delegate_depth:
                     self._delegate = None
+                    self.end_poll()
+                    if self._pending:
+                        self._call_pending()
                 return
             if self._depth == 1:  # the delegate outlives the listener and becomes the owner
                 self._owner, self._depth = self._delegate, self._delegate_depth
@@ -94,6 +110,34 @@ class SessionGuard:
             self._owner = None
             if self.is_polling or self._waiters:
                 self.end_poll()
+            if self._pending:
+                self._call_pending()
+
+    def identify_caller(self) -> object:
+        """Return the calling task. A listener's delegates count as the listener."""
+        is_in_listener = self.listener_call is not None and LISTENER_CALL.get() is self.listener_call
+        return self._owner if is_in_listener else current_task()
+
+    def call_when_free(self, function: Callable[[], None]) -> None:
+        """Call a function under the guard: now if the caller may enter, and otherwise when the other call ends."""
+        self._pending.append(function)
+        self._call_pending()
+
+    def _call_pending(self) -> None:
+        with suppress(ConcurrencyError), self:
+            while self._pending:
+                self._pending.pop(0)()
+
+    async def wait_for_other_call(self, timeout: float) -> None:
+        """Wait for up to ``timeout`` seconds until no other task is in a call."""
+        with suppress(asyncio.TimeoutError):
+            await wait_for(self._wait_for_other_call(), timeout)
+
+    async def _wait_for_other_call(self) -> None:
+        while self._delegate not in (None, current_task()) or self._owner not in (None, self.identify_caller()):
+            waiter = asyncio.get_running_loop().create_future()
+            self._waiters.append(waiter)
+            await waiter
 
     def end_poll(self) -> None:
         """Clear ``is_polling`` and wake all waiting tasks."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Sized
 from concurrent.futures import Future
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from jmsish._api.arguments import Duration, to_timeout
@@ -15,7 +16,7 @@ from jmsish._api.producer import ProducerSettings
 from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.waiting import acquire_lock
-from jmsish.errors import IllegalStateError
+from jmsish.errors import IllegalStateError, JMSError
 from jmsish.message import Message
 from jmsish.sync.closing import Closeable
 from jmsish.sync.signals import signal_safe
@@ -64,35 +65,45 @@ class MessageConsumer(BaseConsumer, Closeable):
             return self.receive_no_wait()
         seconds = to_timeout(timeout)
         session = self._session
-        with session._exclusive:
-            driver = session._driver
-            with self._receiving:
-                driver.refresh()
-                delivery = driver.step(self._core.receive_now)
-                if delivery is not None:
-                    session._schedule_flush()
-                else:
-                    self._check_no_listener()
-                    deadline = None if seconds is None else driver.time() + seconds
-                    delivery = driver.run(self._core.receive(deadline))
-        return None if delivery is None else session._to_message(delivery)
+        count = self._core.delivered_count
+        try:
+            with session._exclusive:
+                driver = session._driver
+                with self._receiving:
+                    driver.refresh()
+                    delivery = driver.step(self._core.receive_now)
+                    if delivery is not None:
+                        session._schedule_flush()
+                    else:
+                        self._check_no_listener()
+                        deadline = None if seconds is None else driver.time() + seconds
+                        delivery = driver.run(self._core.receive(deadline))
+            return None if delivery is None else session._to_message(delivery)
+        except BaseException as error:
+            self._undo_if_interrupted(error, count)
+            raise
 
     def receive_no_wait(self) -> Message | None:
         """Return the next message, or None if the broker has none available.
 
         If no message has been prefetched, this takes a round trip to the broker. The errors are those of ``receive``.
         """
-        with self._session._exclusive:
-            self._check_no_listener()
-            with self._receiving:
-                driver = self._session._driver
-                driver.refresh()
-                delivery = driver.step(self._core.receive_now)
-                if delivery is not None:
-                    self._session._schedule_flush()
-                else:
-                    delivery = driver.run(self._session._request(self._core.receive(None, wait=False)))
-        return None if delivery is None else self._to_message(delivery)
+        count = self._core.delivered_count
+        try:
+            with self._session._exclusive:
+                self._check_no_listener()
+                with self._receiving:
+                    driver = self._session._driver
+                    driver.refresh()
+                    delivery = driver.step(self._core.receive_now)
+                    if delivery is not None:
+                        self._session._schedule_flush()
+                    else:
+                        delivery = driver.run(self._session._request(self._core.receive(None, wait=False)))
+            return None if delivery is None else self._to_message(delivery)
+        except BaseException as error:
+            self._undo_if_interrupted(error, count)
+            raise
 
     def receive_body(self, type: type[_T], timeout: Duration | None = None) -> _T | None:
         """Wait for a message and return its body.
@@ -110,13 +121,23 @@ class MessageConsumer(BaseConsumer, Closeable):
         """
         seconds = to_timeout(timeout)
         reader = BodyReader(type, self._to_message, self._core.session.mode)
-        with self._session._exclusive:
-            self._check_no_listener()
-            deadline = None if not seconds else self._session._driver.time() + seconds
-            steps = self._core.receive(deadline, seconds != 0, reader)
-            with self._receiving:
-                self._session._driver.run(steps)
-        return reader.body
+        count = self._core.delivered_count
+        try:
+            with self._session._exclusive:
+                self._check_no_listener()
+                deadline = None if not seconds else self._session._driver.time() + seconds
+                steps = self._core.receive(deadline, seconds != 0, reader)
+                with self._receiving:
+                    self._session._driver.run(steps)
+            return reader.body
+        except BaseException as error:
+            self._undo_if_interrupted(error, count)
+            raise
+
+    def _undo_if_interrupted(self, error: BaseException, count: int) -> None:
+        """Handle an interrupt after a receive has taken its message. ``count`` is the earlier ``delivered_count``."""
+        if self._core.delivered_count > count and not isinstance(error, JMSError):
+            self._session._driver.call(self._core.undo_receive)
 
     def __iter__(self) -> Iterator[Message]:
         """Yield messages as they arrive, until the consumer is closed."""
@@ -165,11 +186,16 @@ class MessageConsumer(BaseConsumer, Closeable):
         session = self._session
         session._driver.call(self._core.begin_close)
         listeners = session._listeners
-        if listeners is not None and listeners.consumer is self._core:
-            listeners.wait_until_idle()
-        deadline = Deadline.for_close(session._core.connection)
-        self._wait_for_receive(deadline.early().remaining())
-        session._driver.run(deadline.bound(self._core.close()))
+        try:
+            if listeners is not None and listeners.consumer is self._core:
+                listeners.wait_until_idle()
+            deadline = Deadline.for_close(session._core.connection)
+            self._wait_for_receive(deadline.early().remaining())
+            session._driver.run(deadline.bound(self._core.close()))
+        except BaseException:
+            if not self._core.closed:
+                session._exclusive.call_when_free(partial(session._finish_in_background, self._core.close()))
+            raise
 
     def _wait_for_receive(self, timeout: float | None) -> None:
         """Wait for an interrupted receive in another thread to return (JMS 3.1, 8.8)."""

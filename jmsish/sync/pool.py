@@ -239,7 +239,7 @@ class CachingSession:
         """
         session = self.session
         session._driver.catch_up()
-        if session.is_closed:
+        if session.is_closed or session._core.closing:
             deadline = _no_wait(session._connection)
             with suppress(JMSError):
                 session._close(deadline, callback_deadline=deadline)

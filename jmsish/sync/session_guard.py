@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from os import getpid
 from typing import Any
@@ -20,12 +21,13 @@ class SessionGuard:
     it, so such an interrupted entry can always be undone, and a later close does not wait for ever.
     """
 
-    __slots__ = ("_depth", "_lock", "_owner", "_pid", "is_polling")
+    __slots__ = ("_depth", "_lock", "_owner", "_pending", "_pid", "is_polling")
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._owner = 0
         self._depth = 0
+        self._pending: list[Callable[[], None]] = []
         self._pid = getpid()
         self.is_polling = False
         """Whether the listener thread holds the guard only to check for a message.
@@ -71,8 +73,24 @@ class SessionGuard:
         if not self._depth:
             self._owner = 0
             self._lock.release()
+            # Checked after the release, so that either this thread or the one that adds a function can enter.
+            if self._pending:
+                self._call_pending()
 
     __exit__ = leave
+
+    def identify_caller(self) -> object:
+        return threading.current_thread()
+
+    def call_when_free(self, function: Callable[[], None]) -> None:
+        """Call a function under the guard: now if the caller may enter, and otherwise when the other call ends."""
+        self._pending.append(function)
+        self._call_pending()
+
+    def _call_pending(self) -> None:
+        with suppress(ConcurrencyError), self:
+            while self._pending:
+                self._pending.pop(0)()
 
     def wait(self, timeout: float | None = None, *, polling: bool = False) -> bool:
         """Enter once the session is free, and return False on timeout. ``polling`` sets ``is_polling``."""

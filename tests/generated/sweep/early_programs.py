@@ -1,5 +1,6 @@
 """Programs in which one call ends early. Each then bills its remaining orders on the same session or template."""
 
+from contextlib import suppress
 from functools import partial
 
 import jmsish
@@ -163,8 +164,9 @@ async def good_block(shop):
 async def repeated_commit(shop):
     key = await _commit_early(shop, shop.session.commit)
     if key and not isinstance(shop.case.error, jmsish.TransactionRolledBackError):
-        await call(shop.session.commit())
-        shop.record(key)
+        with suppress(jmsish.TransactionRolledBackError):  # The first call has given up on the send's outcome.
+            await call(shop.session.commit())
+            shop.record(key)
 
 
 @program("transacted", "always")

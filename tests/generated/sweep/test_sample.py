@@ -1,10 +1,15 @@
 """A seeded sample of the sweep. `tox -e sweep` runs all of it."""
 
 import logging
+import signal
+import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 
-from tests.generated.sweep.campaign import EMULATED, Site, describe_problems, sweep
+from tests.generated.sweep.campaign import EMULATED, Site, describe_problems, sweep, sweep_endings
+from tests.generated.sweep.early_programs import EARLY_PROGRAMS
 from tests.generated.sweep.faults import Fault
 from tests.generated.sweep.programs import PROGRAMS
 
@@ -55,6 +60,60 @@ def test_narrow_windows(name, broker, plan):
     case = Site("batched", broker).run(name, faults)
     assert case.proxy.fired == faults
     assert not case.problems
+
+
+def check_endings(site, name, endings, every=1):
+    problems = describe_problems(site, name, sweep_endings(site, name, endings=endings, every=every))
+    assert not problems, "\n".join(problems)
+
+
+needs_signals = pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="needs POSIX signals")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", EARLY_PROGRAMS)
+def test_simulated_early_ends(name):
+    pytest.importorskip("anyio")
+    for site in (Site("batched"), *(Site("split", broker) for broker in EMULATED)):
+        check_endings(site, name, site.endings, every=20)
+
+
+@pytest.mark.slow
+@needs_signals
+@pytest.mark.parametrize("name", EARLY_PROGRAMS)
+def test_early_ends_by_signals(name):
+    check_endings(Site("threads"), name, ("ctrl-c", "twice", "alarm"), every=10)
+
+
+@pytest.mark.slow
+@needs_signals
+@pytest.mark.parametrize(
+    ("name", "mode", "broker", "ending"),
+    [
+        ("failed_block_transacted", "threads", "bundled", "alarm"),
+        ("failed_block_with_callback_transacted", "batched", "artemis", "cancel"),
+        ("good_block_always", "batched", "bundled", "timeout"),
+        ("repeated_commit_always", "batched", "bundled", "timeout"),
+        ("commit_with_callback_transacted", "batched", "artemis", "cancel"),
+        ("rollback_before_listening_transacted", "split", "bundled", "timeout"),
+        ("rollback_before_polling_transacted", "split", "bundled", "timeout"),
+        ("create_consumer_auto", "split", "bundled", "cancel"),
+        ("recover_client", "split", "bundled", "timeout"),
+        ("recover_client", "split", "rabbitmq", "timeout"),
+    ],
+)
+def test_early_ends_of_drains_and_discharges(name, mode, broker, ending):
+    check_endings(Site(mode, broker), name, [ending])
+
+
+@pytest.mark.slow
+def test_early_ends_by_gevent():
+    pytest.importorskip("gevent")
+    arguments = "--endings gevent --modes threads --brokers bundled --only failed_block_transacted".split()
+    command = [sys.executable, "-m", "gevent.monkey", "--module", "tests.generated.sweep", *arguments]
+    output = subprocess.check_output(command, cwd=Path(__file__).parents[3], text=True)
+    assert output.endswith(" 0 failed\n")
+    assert ", 0 faults" not in output
 
 
 def test_simulation_repeats_its_frames(caplog):

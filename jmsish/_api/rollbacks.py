@@ -1,0 +1,79 @@
+"""Keeps the work of a failed transaction out of every later commit, however its rollback ends.
+
+A rollback that does not finish is written without waiting for the broker. If another thread or task is using the
+session, the transaction can no longer be committed, and is rolled back as soon as that call ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+
+from jmsish.client.session import ClientSession
+from jmsish.errors import JMSError
+
+if TYPE_CHECKING:  # the threaded API must not import asyncio
+    from jmsish.drivers.client.aio import LoopDriver
+    from jmsish.drivers.client.threaded import ThreadedDriver
+
+
+class Guard(Protocol):
+    def identify_caller(self) -> object: ...
+
+    def call_when_free(self, function: Callable[[], None]) -> None: ...
+
+
+class UnfinishedRollbacks:
+    """Completes the rollbacks of one session whose calls were refused or have ended early."""
+
+    def __init__(self, core: ClientSession, driver: ThreadedDriver | LoopDriver, guard: Guard) -> None:
+        self._core = core
+        self._driver = driver
+        self._guard = guard
+        self.is_in_block = False
+        self.has_block_failed = False
+        """Whether the open ``transaction`` block has raised. The work so far is then known to be that block's."""
+        self.known_only_to: object = None
+        """Who asked for a rollback that may have discarded another caller's work, until a commit or rollback."""
+
+    def forbid_commit(self) -> None:
+        self._driver.call(self._forbid_commit)
+
+    def _forbid_commit(self) -> tuple[int, int] | None:
+        """Mark the transaction, and return how much it has sent and received. Return None if there is no work."""
+        controller = self._core.controller
+        if controller is None or not (controller.has_work or controller.loss is not None):
+            return None
+        controller.awaits_rollback = True
+        if controller.has_work:
+            controller.set_rollback_only(_requested_error())
+        return controller.sent, controller.received
+
+    def finish(self) -> None:
+        """Roll back without waiting."""
+        if (work := self._driver.call(self._forbid_commit)) is not None:
+            requester = self._guard.identify_caller()
+            self._guard.call_when_free(partial(self._roll_back, requester, work, self.has_block_failed))
+
+    def _roll_back(self, requester: object, work: tuple[int, int], is_block: bool) -> None:
+        controller = self._core.controller
+        if controller is None or not controller.awaits_rollback:
+            return  # the other caller has ended the transaction itself
+        is_requester = self._guard.identify_caller() == requester
+        if controller.sent > work[0] or controller.received > work[1]:
+            self.known_only_to = object() if is_requester else requester
+        elif not (is_requester or is_block):
+            self.known_only_to = requester
+        self._driver.call(self._core.roll_back_nowait)
+        self._driver.flush_nowait()
+
+    def before_commit(self) -> None:
+        """Make the commit fail if its caller does not know that a part of its work has been rolled back."""
+        if self.known_only_to != self._guard.identify_caller():
+            self._driver.call(self._core.transaction().fail_next_commit, _requested_error())
+        self.known_only_to = None
+
+
+def _requested_error() -> JMSError:
+    return JMSError("a rollback was requested while another call was using the session", scope="transaction")
