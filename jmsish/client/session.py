@@ -43,6 +43,9 @@ from jmsish.modes import AcknowledgeMode
 if TYPE_CHECKING:
     from jmsish.client.connection import ClientConnection
 
+_END_PROMPT_DELAYS = (0.002, 0.004, 0.008, 0.016, 0.05, 0.1, 0.25, 0.5)
+"""The seconds before each empty frame. A frame has no effect until the broker has prepared its response."""
+
 _log = logging.getLogger("jmsish.client")
 
 # So many consumers of one queue in one session suggest a loop that creates one for each message.
@@ -835,7 +838,21 @@ class ClientSession:
             self._end_links()
             if self.engine_session.engine.output_closed:
                 self._end()  # The connection is lost, so no response will arrive.
+        if self.connection.vendor.delays_end_response:
+            yield from self._prompt_end_response()
         yield self.ended, self.connection.close_deadline()
+
+    def _prompt_end_response(self) -> Procedure[None]:
+        """Send empty frames while the response to our end is late.
+
+        Even a closing connection must wait for that response, which confirms that returned messages are requeued.
+        """
+        for delay in _END_PROMPT_DELAYS:
+            try:
+                yield self.ended, self.connection.request_deadline(at_most=delay)
+                return
+            except OperationTimeoutError:
+                self.engine_session.engine.send_heartbeat()
 
     def send_end(self) -> None:
         """End the AMQP session: at once if possible, so that it does not count against a later one."""
