@@ -430,6 +430,9 @@ class IncomingLink:
         routed = exchange.route(key, payload, 0 if history is None else history.count, self._connection, unroutable)
         if self.topic is not None:
             self._recent = {routed: (exchange, key, payload)}
+        else:
+            self._routed_by = topic
+            self._remember(routed, routed.queues, (exchange, key, payload))
         if not routed.queues and unroutable != DISCARD:
             description = f"no binding of the exchange {exchange.name!r} matches the message with the key {key!r}"
             raise Unroutable(description, released=unroutable == RELEASE)
@@ -440,9 +443,6 @@ class IncomingLink:
             raise Rejection(RESOURCE_LIMIT_EXCEEDED, reason)
         if not isinstance(arrival, int) and arrival.due:
             _check_delay_allowed(routed.live_queues)
-        if self.topic is None:
-            self._routed_by = topic
-            self._remember(routed, routed.queues, (exchange, key, payload))
         return routed
 
     def _check_turn(self, exchange: Exchange) -> None:

@@ -45,6 +45,16 @@ def test_full_queue_behind_an_alternate_blocks_only_the_keys_that_reach_it(world
     assert [key for key in ("eu", "us", "stray") if not peer.sender(f"orders/{key}").link.credit] == ["stray"]
 
 
+def test_unroutable_message_does_not_block_an_anonymous_producer_at_an_earlier_queue(world):
+    world.broker.declare_queue("blue", max_messages=2, overflow="block")
+    world.broker.declare_exchange("orders", "direct")
+    sender = world.connect().sender(None)
+    sender.send_payload(encode_message(properties=[None, None, "blue"], body=(AMQP_VALUE, "a")))
+    world.connect().sender("blue").send("b")
+    sender.send_payload(ORDER)
+    assert sender.link.credit > 0
+
+
 # Open transactions
 
 
@@ -130,8 +140,9 @@ def test_move_gives_no_consumer_more_than_it_may_receive():
 
 
 @pytest.mark.parametrize("way", ["configured", "declared", "declared during a freeze"])
-def test_stored_subscription_keeps_its_backlog_and_selector_in_the_new_exchange(tmp_path, way):
+def test_stored_subscription_keeps_its_backlog_and_selector_in_the_new_exchange(tmp_path, request, way):
     world = StoredWorld(tmp_path)
+    request.addfinalizer(lambda: world.store.close())
     urgent = selector("JMSPriority = 9")
     durable(world.connect("client"), filter=urgent).detach(closed=False)
     publisher(world.connect()).send("a", durable=True, priority=9)
@@ -147,7 +158,6 @@ def test_stored_subscription_keeps_its_backlog_and_selector_in_the_new_exchange(
         publisher(world.connect()).send("unwanted", durable=True)
     assert durable(world.connect("client"), filter=urgent).receive() == [*"abc"]
     assert world.broker.exchange("amq.topic").bindings() == []
-    world.store.close()
 
 
 def test_auto_delete_exchange_outlives_the_replacement_of_its_only_subscription(world):
