@@ -229,6 +229,10 @@ already a complete address. Any other name is percent-encoded before its prefix 
 """
 
 
+_BUNDLED_TEMPORARY = "jmsish.temporary."
+"""How the bundled broker names a temporary queue. In a request that is not from a JMS client, nothing else marks it."""
+
+
 def wire_name(destination: Destination, prefixes: Prefixes) -> str:
     """Return the AMQP address of a destination.
 
@@ -244,7 +248,7 @@ def wire_name(destination: Destination, prefixes: Prefixes) -> str:
     prefix = prefixes[1] if destination.is_topic else prefixes[0]
     if len(prefixes) == 3:
         return name if name.startswith(prefixes[2]) else prefix + quote(name, safe="")
-    return name if name.startswith(prefix) else prefix + name
+    return name if name.startswith((prefix, _BUNDLED_TEMPORARY)) else prefix + name
 
 
 def name_on_wire(address: str, kind_byte: int, prefixes: Prefixes) -> str:
