@@ -58,7 +58,7 @@ from jmsish.codec.performatives import (
     read_flow,
 )
 from jmsish.codec.states import AmqpError, DeliveryState, TransactionalState, decode_state
-from jmsish.codec.termini import Terminus
+from jmsish.codec.termini import Coordinator, Terminus
 from jmsish.engine.delivery import UNSENT, Delivery
 from jmsish.engine.dispositions import PendingDisposition, find_range
 from jmsish.engine.endpoint import ENDED as ENDED_STATE
@@ -593,7 +593,8 @@ class EngineSession(Endpoint):
         """Write queued transfers in order, as far as the window and link credit allow.
 
         With window sharing (see ``window_sharing``), a multi-frame message is skipped while such messages have used up
-        their share of the window. Later messages on its link are skipped too, to keep their order.
+        their share of the window. Later messages on its link are skipped too, to keep their order. So are requests to
+        a coordinator, because a discharge must follow the messages of its transaction.
         """
         backlog, share = self.backlog, self.share
         skipped: list[OutgoingTransfer] = []
@@ -601,7 +602,7 @@ class EngineSession(Endpoint):
         while backlog and self.remote_left > 0 and not self.output_closed:
             item = backlog[0]
             link = item.delivery.link
-            if link in blocked:
+            if link in blocked or (skipped and isinstance(link.target, Coordinator)):
                 skipped.append(backlog.popleft())
             elif not item.started and link.credit + link.queued <= 0:
                 link.held.append(backlog.popleft())  # The peer revoked the credit.
