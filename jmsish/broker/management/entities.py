@@ -73,7 +73,7 @@ class QueueEntity(EntityType["ManagedBroker"]):
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if name in broker.nodes.queues:
             raise ManagementError(CONFLICT, f"the queue {name!r} already exists")
-        settings = _queue_settings(attributes)
+        settings = _queue_settings(with_default_durable(broker, attributes))
         with bad_request_on(TypeError, ValueError):
             check_queue_name(name, "a queue")
             QueueSettings.from_mapping(settings, f"the queue {name!r}")
@@ -81,7 +81,8 @@ class QueueEntity(EntityType["ManagedBroker"]):
         return self.read(broker, name)
 
     def update(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
-        current, changes = self.find(broker, name).settings, _queue_settings(attributes)
+        current = self.find(broker, name).settings
+        changes = _queue_settings(with_default_durable(broker, attributes))
         with bad_request_on(TypeError, ValueError):
             QueueSettings.from_mapping(changes, f"the queue {name!r}")
         broker.declare_queue(name, **asdict(replace(current, **changes)))
@@ -115,6 +116,13 @@ class QueueEntity(EntityType["ManagedBroker"]):
         if name not in broker.nodes.queues:
             raise ManagementError(NOT_FOUND, f"there is no queue {name!r}")
         return broker.queue(name)
+
+
+def with_default_durable(broker: ManagedBroker, attributes: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Replace a null ``durable`` by its default, which is true if the broker has a store."""
+    if attributes.get("durable", False) is None:
+        return {**attributes, "durable": broker.store_statistics is not None}
+    return attributes
 
 
 def _queue_settings(attributes: Mapping[str, Any]) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from jmsish.broker.config.settings import EXCHANGE_SETTING_NAMES, ExchangeSettin
 from jmsish.broker.exchanges.bindings import ActiveBinding
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.exchanges.registry import DEFAULT_EXCHANGE_SETTINGS
-from jmsish.broker.management.entities import coerce
+from jmsish.broker.management.entities import coerce, with_default_durable
 from jmsish.broker.management.request import (
     BAD_REQUEST,
     CONFLICT,
@@ -65,14 +65,14 @@ class ExchangeEntity(EntityType["ManagedBroker"]):
     def create(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         if broker.nodes.exchanges.get(name) is not None:
             raise ManagementError(CONFLICT, f"the exchange {name!r} already exists")
-        type, settings = self._parse_attributes(attributes)
+        type, settings = self._parse_attributes(with_default_durable(broker, attributes))
         if type is None:
             raise ManagementError(BAD_REQUEST, f"{_TYPE} is missing: direct, topic, fanout or headers")
         return self._declare(broker, name, type, settings)
 
     def update(self, broker: ManagedBroker, name: str, attributes: Mapping[str, Any]) -> dict[str, Any]:
         exchange = self.find(broker, name)
-        type, settings = self._parse_attributes(attributes)
+        type, settings = self._parse_attributes(with_default_durable(broker, attributes))
         if type is not None and type != exchange.type:
             raise ManagementError(
                 BAD_REQUEST, f"cannot change the type of the exchange {name!r} from {exchange.type!r}"

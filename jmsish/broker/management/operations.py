@@ -33,6 +33,7 @@ from jmsish.broker.management.request import (
     BAD_REQUEST,
     CONFLICT,
     CREATED,
+    EMPTY_BODIES,
     FORBIDDEN,
     GONE,
     INTERNAL_ERROR,
@@ -207,7 +208,9 @@ def _parse_request(message: ReceivedMessage, entity_types: EntityTypes) -> Reque
         entity_type = NODE_TYPES[0]
     if not isinstance(entity_type, str):
         raise ManagementError(BAD_REQUEST, f"the application property 'type' is missing: {_known_types(entity_types)}")
-    return Request(operation, entity_type, properties, body if section == AMQP_VALUE else None)
+    if section != AMQP_VALUE and (operation not in _CHANGING_OPERATIONS or body in EMPTY_BODIES):
+        body = None
+    return Request(operation, entity_type, properties, body)
 
 
 def _dispatch(broker: ManagedBroker, connection: ManagedConnection | None, request: Request) -> ResponseOrFuture:
@@ -261,6 +264,7 @@ REQUIRED_PERMISSIONS: Final[dict[str, str]] = {
 
 The read-only operations are not listed. They need only the permission to use the management node.
 """
+_CHANGING_OPERATIONS: Final = frozenset({*REQUIRED_PERMISSIONS, "RESET"})
 _CONFIG_NAMES: Final = {"may_administer": "may_manage = true"}
 
 
@@ -328,6 +332,8 @@ def _redirect(context: RequestContext) -> Response:
         with bad_request_on(ValueError):
             context.broker.redirect(context.name, target)
         return Response(OK, "OK", {"redirected_to": target})
+    if (peer := context.broker.queue(context.name).redirected_to) is not None:
+        check_redirect(context.connection, context.name, peer)
     return Response(OK, "OK", {"redirected_to": None, "moved": context.broker.end_redirect(context.name)})
 
 

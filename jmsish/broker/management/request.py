@@ -19,6 +19,9 @@ OK, CREATED, STAGED, NO_CONTENT, INTERNAL_ERROR, NOT_IMPLEMENTED = 200, 201, 202
 
 BAD_REQUEST, FORBIDDEN, NOT_FOUND, TIMED_OUT, CONFLICT, GONE = 400, 403, 404, 408, 409, 410
 
+EMPTY_BODIES: Final[tuple[object, ...]] = (None, "", b"", [], {}, b"{}", b"null")
+"""The bodies that hold no arguments, so that a request can be obeyed without reading them."""
+
 _NAME_KEYS: Final = ("name", "identity", "object-path")
 
 
@@ -146,7 +149,7 @@ class EntityRequest:
         if body is None:
             return {}
         if not isinstance(body, dict) or not all(isinstance(key, str) for key in body):
-            raise ManagementError(BAD_REQUEST, "the body must be a map of attributes by name")
+            raise ManagementError(BAD_REQUEST, "the body must be a map of attributes by name, not JSON, text or bytes")
         return body
 
     @property
@@ -193,10 +196,15 @@ class EntityRequest:
         return {**entity_type.implied.get(type, {}), **attributes}
 
     def check_arguments(self, *known: str) -> None:
-        """Reject unknown body keys, unless the request uses another broker's type name."""
-        if self.request.type != self.entity_type.name:
+        """Reject a body that cannot be read, and unknown keys, unless the request uses another broker's type name."""
+        if self.request.body in EMPTY_BODIES and self.request.type != self.entity_type.name:
             return
-        for key in self.body:
+        keys = list(self.body)
+        if self.request.type != self.entity_type.name:
+            # Broker-J lacks these two operations, and a misspelt argument would purge everything or end the redirect.
+            is_strict = self.request.operation in ("PURGE", "REDIRECT")
+            keys = [key for key in keys if is_strict and key.islower()]
+        for key in keys:
             if key not in known and key not in (*_NAME_KEYS, "type"):
                 raise ManagementError(
                     BAD_REQUEST, f"unknown argument {key!r} for {self.request.operation}: {suggest_name(key, known)}"

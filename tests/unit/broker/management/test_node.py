@@ -125,7 +125,7 @@ def test_broker_j_request_ignores_unknown_arguments(world: World) -> None:
 
 
 def test_wrongly_typed_request_gets_response(world: World) -> None:
-    assert manage(world, "CREATE", QUEUE, b"\x00\x01", section=DATA, name="q")[0] == 201  # a binary body is ignored
+    assert manage(world, "CREATE", QUEUE, b"\x00\x01", section=DATA, name="q")[0] == 400
     assert manage(world, "QUERY", NODE, {"attributeNames": 5})[0] == 400
     assert manage(world, "QUERY", NODE, offset=Int(-1))[0] == 400
 
