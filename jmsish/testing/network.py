@@ -279,6 +279,14 @@ def parse_topology(line: str) -> tuple[list[str], list[tuple[str, str]]]:
         uplinks = [acceptor for initiator, acceptor in pairs if initiator == name]
         if name.startswith("E") and len(uplinks) > 1:
             raise ValueError(f"edge router {name!r} must connect to one interior router, not to {uplinks}")
-    if len(pairs) != len(set(map(frozenset, pairs))) or len(pairs) != len(names) - 1:
+    if len(pairs) != len(names) - 1 or not _is_connected(names, pairs):
         raise ValueError(f"{line!r} is not a tree: there must be exactly one path between any two routers")
     return list(names), pairs
+
+
+def _is_connected(names: Iterable[str], pairs: Iterable[tuple[str, str]]) -> bool:
+    reachable = {name: {name} for name in names}
+    for initiator, acceptor in pairs:
+        joined = reachable[initiator] | reachable[acceptor]
+        reachable.update(dict.fromkeys(joined, joined))
+    return all(len(others) == len(reachable) for others in reachable.values())

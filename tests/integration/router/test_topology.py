@@ -7,6 +7,7 @@ import pytest
 from jmsish.broker import Broker, BrokerConfig
 from jmsish.broker.links.authorization import should_log
 from jmsish.broker.router.node import RouterNode
+from jmsish.testing import RouterNetwork
 from tests.support.broker.world import Clock
 from tests.support.router.network import Network
 
@@ -27,6 +28,12 @@ def test_chain_converges() -> None:
 def test_tree_converges() -> None:
     network = Network("EA1-INT.A, EA2-INT.A, INT.A-INT.B, INT.B-INT.C, INT.B-EB1")
     assert network["EB1"].routing_table.keys("R").keys() == network.nodes.keys()
+
+
+@pytest.mark.parametrize("line", ["A-B-C-A, D", "A-A, B", "A-B, B-A, C"])
+def test_loop_beside_separate_router_is_not_a_tree(line: str) -> None:
+    with pytest.raises(ValueError, match="is not a tree"):
+        RouterNetwork(line)
 
 
 def test_loop_is_refused() -> None:
