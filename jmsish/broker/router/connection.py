@@ -8,6 +8,7 @@ A *neighbour* is a directly connected router. A *link route* is an address prefi
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from sys import maxsize
@@ -31,7 +32,7 @@ from jmsish.broker.router.forwarding import Copy, ForwardedMessage, forget_copie
 from jmsish.broker.router.ingress import IncomingEndpoint, Ingress
 from jmsish.broker.router.link_routes import RelayConnector
 from jmsish.broker.router.management import execute_request
-from jmsish.broker.router.relay import RelayIn
+from jmsish.broker.router.relay import RelayIn, RelayOut, RelaySession
 from jmsish.broker.router.roles import (
     CAPABILITIES,
     EDGE,
@@ -104,6 +105,11 @@ class RouterConnection(BaseConnection):
         self.sessions: list[EngineSession] = []
         self._relay_sessions: dict[EngineSession, Callable[[AmqpError], None]] = {}
         """Sessions begun for link routes, each with the callback that reports its loss."""
+        self._unanswered: dict[RelaySession, EngineSession] = {}
+        """The sessions that the peer has ended or closed, by the relayed session for which the answer waits."""
+        self._flows_left: Counter[Link] = Counter()
+        """The number of each link's unhandled flow frames in the batch ``_counted_batch``."""
+        self._counted_batch: object = None
         self._after_input: dict[Callable[[], None], None] = {}
         self._after_output: dict[Callable[[], None], None] = {}
         self._egress_count = 0
@@ -169,6 +175,7 @@ class RouterConnection(BaseConnection):
         self._after_input[resume] = None
 
     def after_batch(self) -> None:
+        self._flows_left.clear()
         if self._after_input:
             callbacks, self._after_input = self._after_input, {}
             for resume in callbacks:
@@ -360,8 +367,29 @@ class RouterConnection(BaseConnection):
     # --- events
 
     def _closed(self, error: AmqpError | None) -> None:
+        for session in self.sessions:
+            self._end_relays(session, error)
         self.end("the peer closed the connection" if error is None else str(error))
-        self.engine.close()
+        if not self._unanswered:
+            self.engine.close()
+
+    def _end_relays(self, session: EngineSession, error: AmqpError | None) -> None:
+        for relay in self.node.link_routes.session_lost(session, is_clean=error is None):
+            self._unanswered[relay] = session
+
+    def relay_ended(self, relay: RelaySession, error: AmqpError | None) -> None:
+        """Answer the peer's end or close if it waited for ``relay``. With ``error``, messages may have been lost."""
+        session = self._unanswered.pop(relay, None)
+        if session is None:
+            return
+        if session.remote_closed and (error is not None or session not in self._unanswered.values()):
+            session.end(error)
+        if session not in self._unanswered.values():
+            self._cleanup.ended(session)
+        if self.ended and self.engine.remote_closed and (error is not None or not self._unanswered):
+            self.engine.close(error)
+            self._free_ended()
+        self.schedule_output()
 
     def _begun(self, session: EngineSession) -> None:
         if session.local_open or session.local_closed:
@@ -372,7 +400,9 @@ class RouterConnection(BaseConnection):
     def _ended(self, session: EngineSession, error: AmqpError | None) -> None:
         if session in self.sessions:
             self.sessions.remove(session)
-            session.end()
+            self._end_relays(session, error)
+            if session not in self._unanswered.values():
+                session.end()
             self._lose_session(session, error)
         else:
             self._cleanup.ended(session)
@@ -405,8 +435,19 @@ class RouterConnection(BaseConnection):
 
     def _flowed(self, link: Link, properties: Mapping[Any, Any] | None) -> None:
         endpoint = link.context
+        if isinstance(endpoint, RelayOut) and not self._is_last_flow(link):
+            # The link already has the last flow's credit, which must not overtake the releases that precede that flow.
+            return
         if isinstance(endpoint, (Egress, ControlSender, RelayIn)):
             endpoint.flowed()
+
+    def _is_last_flow(self, link: Link) -> bool:
+        """Count a flow frame as handled, and return whether the batch has no other for its link."""
+        if self._counted_batch is not self._batch:
+            self._counted_batch = self._batch
+            self._flows_left = Counter(event[1] for event in self._batch if event[0] == events.FLOWED)
+        self._flows_left[link] -= 1
+        return self._flows_left[link] <= 0
 
     def _delivered(self, link: Link, delivery: Delivery) -> None:
         endpoint: Ingress | ControlReceiver | RelayIn | None = link.context
@@ -449,6 +490,9 @@ class RouterConnection(BaseConnection):
             self.close(error)
         elif session.allows(LOCAL_CLOSE):
             session.fail(error)
+            # A discharge may follow in this batch, before the session's failure is handled.
+            self.node.link_routes.session_lost(session)
+            self.schedule_output()
 
     def _partial(self, link: Link, delivery: Delivery) -> None:
         endpoint = link.context
@@ -532,7 +576,8 @@ class RouterConnection(BaseConnection):
         for egress in closed_links:
             egress.abandon_unsettled()
         forget_copies(session)
-        self._cleanup.ended(session)
+        if session not in self._unanswered.values():
+            self._cleanup.ended(session)
 
     def end(self, reason: str = "the connection was lost") -> None:
         """Clean up after the connection. Its routes are removed first, so that nothing more is forwarded to it."""

@@ -13,10 +13,12 @@ from collections import deque
 from typing import TYPE_CHECKING, Final, Protocol
 
 from jmsish.broker.router.forwarding import Copy, DirectForward
-from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
+from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.transfers import OutgoingStream
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from jmsish.broker.router.forwarding import Upstream
     from jmsish.broker.router.ingress import Branch
     from jmsish.broker.router.interfaces import RouterLinkHost
@@ -27,6 +29,8 @@ OUTPUT_LIMIT: Final = 1 << 17
 """Size of a connection's pending output, in bytes, at which forwarding to it pauses."""
 QUEUE_LIMIT = 250
 """Multicast copies that may wait for one slow receiver before the senders are blocked."""
+_SEND_SETTLED: Final = 1
+"""The snd-settle-mode in which every delivery must be sent settled (AMQP 1.0, 2.8.2)."""
 
 
 class MessageSource(Protocol):
@@ -49,13 +53,15 @@ class Egress:
     Deliveries on a link cannot interleave (AMQP 1.0, 2.6.14), so other messages wait while one is being streamed.
     """
 
-    __slots__ = ("address", "streaming", "branch", "connection", "stopped", "is_local", "link", "queue")
+    __slots__ = ("address", "streaming", "branch", "connection", "stopped", "is_local", "link", "presettles", "queue")
 
     def __init__(self, connection: RouterLinkHost, link: Link, address: MessageSource, *, is_local: bool) -> None:
         self.connection = connection
         self.link = link
         self.address = address
         self.is_local = is_local
+        self.presettles = is_local and link.snd_settle_mode == _SEND_SETTLED
+        """Whether the receiver asked for settled messages. It sends no outcomes, so the router accepts for it."""
         self.queue: deque[Copy] = deque()
         """Copies that were assigned to this link but cannot be sent yet, for example for lack of credit."""
         self.branch: Branch | None = None
@@ -70,7 +76,7 @@ class Egress:
     def can_take(self) -> bool:
         """Whether a message can be sent now. If it cannot, the senders are woken when that changes."""
         link = self.link
-        if link.credit <= 0 or self.streaming is not None or self.stopped or self.queue:
+        if link.credit <= 0 or self.streaming is not None or self.stopped or self.queue or link.writing_stopped:
             return False
         session = link.session
         if (session.backlog and session.blocks(link)) or self.connection.engine.out_size >= OUTPUT_LIMIT:
@@ -89,12 +95,28 @@ class Egress:
     def _has_room(self) -> bool:
         connection, session = self.connection, self.link.session
         if len(session.outgoing) >= connection.max_unsettled:
-            connection.after_input(self.address.wake)
+            connection.after_input(self._resume)
             return False
         if connection.engine.out_size < OUTPUT_LIMIT and not session.blocks(self.link):
             return True
-        connection.after_output(self.address.wake)
+        connection.after_output(self._resume)
         return False
+
+    def _resume(self) -> None:
+        self.flush()
+        self._wake_senders()
+        if self.link.drain:
+            self.connection.node.schedule_drain(self)
+
+    def unwritten(self) -> list[Delivery]:
+        """Return the deliveries that were passed to the link, but still have a frame waiting in the engine."""
+        link = self.link
+        return [item.delivery for item in (*link.session.backlog, *link.held) if item.delivery.link is link]
+
+    def after_progress(self, resume: Callable[[], None]) -> None:
+        """Call ``resume`` when more may have been written. It can be called twice."""
+        self.connection.after_input(resume)
+        self.connection.after_output(resume)
 
     def _wake_senders(self) -> None:
         if self.branch is None:
@@ -111,12 +133,14 @@ class Egress:
         forward.delivery = self.link.send(
             source.payload,
             state=source.remote_state,
-            settled=settled,
+            settled=settled or self.presettles,
             context=forward,
             message_format=source.message_format,
         )
         if settled:
             forward.sent_settled()
+        elif self.presettles:
+            forward.disposed(ACCEPTED, True)
 
     def take(self, copy: Copy) -> None:
         """Send this link's copy of a forwarded message, or queue it until there is credit."""
@@ -124,7 +148,7 @@ class Egress:
             self.queue.append(copy)
         elif len(self.link.session.outgoing) >= self.connection.max_unsettled:
             self.queue.append(copy)
-            self.connection.after_input(self.address.wake)
+            self.connection.after_input(self._resume)
         else:
             self._send(copy)
 
@@ -136,18 +160,19 @@ class Egress:
     def _send(self, copy: Copy) -> None:
         message, link = copy.message, self.link
         source = message.delivery
+        settled = message.settled or self.presettles
         self.connection.schedule_output()
         if message.incoming is None:
             copy.delivery = link.send(
                 source.payload,
                 state=source.remote_state,
-                settled=message.settled,
+                settled=settled,
                 context=copy,
                 message_format=source.message_format,
             )
             message.sent(copy)
         else:
-            copy.stream = OutgoingStream(link, state=source.remote_state, settled=message.settled, context=copy)
+            copy.stream = OutgoingStream(link, state=source.remote_state, settled=settled, context=copy)
             copy.delivery = copy.stream.delivery
             self.streaming = copy
 
@@ -170,10 +195,7 @@ class Egress:
 
     def flowed(self) -> None:
         """Handle new credit or a drain request."""
-        self.flush()
-        self._wake_senders()
-        if self.link.drain:
-            self.connection.node.schedule_drain(self)
+        self._resume()
 
     def drained(self) -> None:
         """Complete a drain, unless copies are still queued."""
@@ -279,8 +301,12 @@ class Egress:
                     copy.lost()
 
     def close(self) -> None:
-        """Close a link that this router opened."""
+        """Close a link that this router opened, once its last pre-settled messages are written."""
         self.stop()
+        self.branch = None
+        if self.link.session.backlog and self.unwritten():
+            self.after_progress(self.close)
+            return
         self.link.detach()
         self.abandon_unsettled()
         self.connection.remove_egress(self.link)

@@ -100,6 +100,15 @@ class Copy:
         """Discard the message without notifying the sender."""
         self.message.forget()
 
+    def relay_settlement(self) -> None:
+        """Settle the outgoing delivery, unless that would abort it. Its receiver then settles it."""
+        delivery = self.delivery
+        if delivery is None or delivery.settled:
+            return
+        if delivery.remote_state is not None or delivery not in self.egress.unwritten():
+            delivery.link.session.disposition(delivery, delivery.remote_state, True)
+            self.egress.connection.schedule_output()
+
 
 class ForwardedMessage:
     """An incoming message and its outgoing copies."""
@@ -120,7 +129,7 @@ class ForwardedMessage:
         self.sender = sender
         self.delivery = delivery
         self.settled = delivery.remote_settled
-        """Whether the sender pre-settled the message."""
+        """Whether the sender settled the message before it was forwarded."""
         self.copies: Sequence[Copy] = ()
         self.finished = False
         self.fully_sent = False
@@ -147,7 +156,8 @@ class ForwardedMessage:
 
     def sent(self, copy: Copy) -> None:
         """Record that a copy was sent completely, which finishes it if it is pre-settled."""
-        if self.settled:
+        if self.settled or copy.egress.presettles:
+            copy.relay_settlement()
             self._finish_copy(copy, ACCEPTED)
 
     def pump(self) -> None:
@@ -160,6 +170,8 @@ class ForwardedMessage:
             for copy in copies:
                 if copy.stream is None or copy.stream.waiting:
                     return  # `Egress.sent` calls this method again once the previous chunk is written.
+                if copy.egress.link.writing_stopped:
+                    return  # The link's detach is later in this batch of events, and ends the copy.
                 if copy.egress.connection.is_full:
                     copy.egress.connection.after_output(self.pump)
                     return
@@ -273,12 +285,14 @@ class ForwardedMessage:
 
     def settle(self) -> None:
         """Relay the sender's settlement to receivers that wait for it (rcv-settle-mode second)."""
-        for copy in self.copies:
-            delivery = copy.delivery
-            if not copy.ended and delivery is not None:
-                copy.ended = True
-                delivery.link.session.disposition(delivery, delivery.remote_state, True)
-                copy.egress.connection.schedule_output()
+        copies = [copy for copy in self.copies if not copy.ended]
+        if not (copies and all(copy.is_complete for copy in copies)):
+            # The sender wants no outcome, but the message must still arrive.
+            self.settled = True
+            return
+        for copy in copies:
+            copy.ended = True
+            copy.relay_settlement()
         self._finish()
 
     def abort(self) -> None:
@@ -395,11 +409,9 @@ class DirectForward(Copy):
 
     def settle(self) -> None:
         """Relay the sender's settlement to a receiver that waits for it (rcv-settle-mode second)."""
-        source, delivery = self.source, self.delivery
-        if source is not None and delivery is not None:
-            delivery.link.session.disposition(delivery, delivery.remote_state, True)
-            self.egress.connection.schedule_output()
-            self._finish(source)
+        if self.source is not None:
+            self.relay_settlement()
+            self._finish(self.source)
 
     def sent_settled(self) -> None:
         """Finish a pre-settled message once it is sent."""

@@ -18,7 +18,7 @@ from jmsish.broker.common.errors import Rejection
 from jmsish.broker.router.relay import ROUTE, RelayEnd, RelayLink, RelayPath, RelaySession
 from jmsish.broker.router.roles import EDGE, NORMAL
 from jmsish.broker.router.routing_table import CONNECTOR, PREFIX, SEPARATOR
-from jmsish.codec.conditions import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED
+from jmsish.codec.conditions import INVALID_FIELD, NOT_ALLOWED, NOT_FOUND, NOT_IMPLEMENTED, RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.states import AmqpError
 
 if TYPE_CHECKING:
@@ -178,11 +178,13 @@ class LinkRoutes:
         session = relays.get(broker_id)
         if session is None or session.ended:
             session = relays[broker_id] = RelaySession(self._path(connection, origin, broker_id, container))
+            if session.ended:
+                raise Rejection(RESOURCE_LIMIT_EXCEEDED, f"the link route to {broker_id!r} allows no more sessions")
         if address is None:
             self._coordinators[link.session] = broker_id
-        relay = RelayLink(session, link, name, connection)
-        session.add(relay)
-        return relay.ends[link]
+        session.add(RelayLink(session, link, name, connection))
+        endpoint: RelayEnd = link.context
+        return endpoint
 
     def default_broker(self, connection: RouterConnection, link: Link, *, strict: bool = False) -> str | None:
         """Return the broker id for a link that has no address, or None if no single broker can be chosen.
@@ -252,11 +254,16 @@ class LinkRoutes:
         if connection is not None and not connection.is_neighbour:
             connection.close(None)
 
-    def session_lost(self, session: EngineSession) -> None:
-        """End the broker-side sessions to which an ended client-side session was relayed."""
+    def session_lost(self, session: EngineSession, *, is_clean: bool = False) -> list[RelaySession]:
+        """End the broker-side sessions to which an ended client-side session was relayed.
+
+        Return those that have yet to end. Each then calls `RouterConnection.relay_ended`.
+        """
         self._coordinators.pop(session, None)
-        for relay in self._relays.pop(session, {}).values():
-            relay.near_lost()
+        relays = self._relays.pop(session, {}).values()
+        for relay in relays:
+            relay.near_lost(is_clean=is_clean)
+        return [relay for relay in relays if relay.is_lingering]
 
 
 def _parse_route(requested: object) -> tuple[str, str, str, str]:

@@ -2,10 +2,11 @@
 
 Each near session and link has exactly one far counterpart, so ordering, windows and transactions behave as they would
 without the router. Attach, flow, transfer, disposition and detach frames are relayed in order with all their fields. An
-attach, detach, drain or echo is answered only after the other side has answered it.
+attach, detach, end, close, drain or echo is answered only after the other side has answered it.
 
-Ending a link or session ends its counterpart. The router invents no outcomes for the deliveries of a lost session: only
-the broker can decide them.
+Ending a link or session ends its counterpart. If the sender has left messages in the router (see `transit`), the link
+is first *flushed*: it stays attached to the receiver until they are written. The router invents no outcomes for the
+deliveries of a lost session: only the broker can decide them.
 
 A *link route* is an address prefix whose links are relayed to one broker, possibly through other routers. A large
 message is *streamed*: forwarded while it is still arriving.
@@ -13,16 +14,18 @@ message is *streamed*: forwarded while it is still arriving.
 
 from __future__ import annotations
 
-from collections import deque
-from typing import TYPE_CHECKING, Final
+import logging
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from jmsish.broker.common.errors import Rejection
+from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.links.coordinator import allows_rejected
 from jmsish.broker.links.size_limit import DESCRIPTION, LINK
 from jmsish.broker.router.authorization import check_user
 from jmsish.broker.router.egress import Egress
 from jmsish.broker.router.forwarding import ForwardedMessage
 from jmsish.broker.router.ingress import STREAM_THRESHOLD, IncomingEndpoint, discard_stream
+from jmsish.broker.router.transit import Transit
 from jmsish.codec.conditions import CONNECTION_FORCED, EngineStateError, PeerLimitError
 from jmsish.codec.states import AmqpError, DeliveryState, Rejected, TransactionalState
 from jmsish.codec.termini import Coordinator
@@ -38,30 +41,24 @@ if TYPE_CHECKING:
     from jmsish.engine.link import Link
     from jmsish.engine.session import EngineSession
 
+_log = logging.getLogger("jmsish.broker")
+
 
 class RelayIn(IncomingEndpoint):
     """The endpoint of a relayed link that receives messages."""
 
-    __slots__ = ("_out", "drain_pending", "echo_pending", "relay", "waiting")
+    __slots__ = ("_drain_answered", "_echo_answered", "_echo_requested", "relay", "transit")
 
     def __init__(self, connection: RouterLinkHost, link: Link, relay: RelayLink) -> None:
         super().__init__(connection, link)
         self.relay = relay
-        self._out: RelayOut | None = None
-        self.echo_pending = False
-        self.drain_pending = False
-        self.waiting: deque[ForwardedMessage] = deque()
+        self.transit = Transit(link)
+        self._echo_requested = False
+        # The sender's answers, while they wait behind its messages.
+        self._echo_answered = False
+        self._drain_answered = False
         link.stream_threshold = STREAM_THRESHOLD
         self._checks_user_id &= not relay.is_control
-
-    @property
-    def out(self) -> RelayOut | None:
-        """The endpoint that sends these messages on from the other side of the relay, or None until it exists."""
-        if self._out is None:
-            other = self.relay.other(self.link)
-            end = None if other is None else other.context
-            self._out = end if isinstance(end, RelayOut) else None
-        return self._out
 
     @property
     def is_near(self) -> bool:
@@ -74,46 +71,57 @@ class RelayIn(IncomingEndpoint):
     # --- flow
 
     def flowed(self) -> None:
+        # The link's credit already reflects the whole batch of input, whose later messages are still unhandled.
+        self.connection.after_input(self.relay_flow)
+
+    def relay_flow(self) -> None:
         """Relay the sender's flow frame, which may answer an echo or complete a drain."""
-        out = self.out
+        out = self.transit.out
         if out is None or self.ended or not out.link.attached:
             return
         if out.link.drain and self.link.credit <= 0:
-            self.drain_pending = True
+            self._drain_answered = True
+        if self._echo_requested:
+            self._echo_requested = False
+            self._echo_answered = True
         if self.link.echo_requested:
             self.link.echo_requested = False
             out.link.session.write_link_flow(out.link, echo=True)
             out.connection.schedule_output()
-        self._answer_flow()
+        self._answer_flow(out)
 
-    def _answer_flow(self) -> None:
-        """Send a pending drain or echo response once all earlier messages have been forwarded."""
-        out = self.out
-        if out is None or self.waiting:
+    def _answer_flow(self, out: Egress) -> None:
+        """Relay the answer to a drain or echo once all earlier messages have used their credit."""
+        if not (self._drain_answered or self._echo_answered) or self.transit.credit_needed:
             return
-        if self.drain_pending:
-            self.drain_pending = False
+        if self._drain_answered:
             out.link.drained()
-        elif self.echo_pending:
+        else:
             out.link.session.write_link_flow(out.link, echo=False)
-        self.echo_pending = False
+        self._drain_answered = self._echo_answered = False
         out.connection.schedule_output()
 
-    def relay_credit(self, out: RelayOut) -> None:
+    def relay_credit(self) -> None:
         """Relay the receiver's credit to the sender."""
-        link, outgoing = self.link, out.link
-        if self.ended or not link.attached:
+        out = self.transit.out
+        if out is None or self.ended or not self.link.attached:
             return
+        outgoing = out.link
         if outgoing.echo_requested:
             outgoing.echo_requested = False
-            self.echo_pending = True
-        link.flow(
-            max(outgoing.credit - len(self.waiting), 0),
-            drain=outgoing.drain,
-            echo=self.echo_pending,
-            properties=outgoing.flow_properties,
-        )
+            self._echo_requested = True
+        credit = max(outgoing.credit - self.transit.credit_needed, 0)
+        if credit or not outgoing.drain:
+            # The answer to an earlier drain says nothing about this credit.
+            self._drain_answered = False
+        self.link.flow(credit, drain=outgoing.drain, echo=self._echo_requested, properties=outgoing.flow_properties)
         self.connection.schedule_output()
+
+    def _return_credit(self) -> None:
+        """Give the sender back the credit of a message that the receiver never saw."""
+        out = self.transit.out
+        if out is not None and out.link.credit > self.link.credit + self.transit.credit_needed:
+            self.relay_credit()
 
     # --- messages
 
@@ -127,20 +135,25 @@ class RelayIn(IncomingEndpoint):
             except Rejection as rejection:
                 self._refuse(delivery, rejection.error)
                 return
-        out = self._out or self.out
+        transit = self.transit
+        out = transit.out
         if (
             out is not None
             and delivery.complete
-            and not (self.waiting or self.relay.is_control)
+            and not (transit.waiting or self.relay.is_control)
             and out.link.local_open
             and out.can_take
         ):
             out.forward(self, delivery)
-            if (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
-                self._answer_flow()
+            if self._drain_answered or self._echo_answered:
+                self._answer_flow(out)
             return
-        self.waiting.append(ForwardedMessage(self, delivery))
+        transit.waiting.append(ForwardedMessage(self, delivery))
         self.relay.wake()
+
+    def aborted(self, delivery: Delivery) -> None:
+        super().aborted(delivery)
+        self.connection.after_input(self._return_credit)
 
     def _refuse(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a message on the broker's behalf.
@@ -155,34 +168,41 @@ class RelayIn(IncomingEndpoint):
         response = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
         if delivery.remote_settled or not allows_rejected(link.remote_source):
             if response is outcome:
-                dropped = self.unforwarded(ended_here=True)
+                dropped = self.unforwarded(with_incomplete=True)
                 self._end(error)
                 self.report_dropped(dropped)
             else:
                 self.connection.close(error)
         else:
             link.session.disposition(delivery, response, True)
-            out = self.out
-            if out is not None:
-                self.relay_credit(out)  # The broker never saw the message, so the sender gets its credit back.
+            self.connection.after_input(self._return_credit)
         self.connection.schedule_output()
 
     def wake(self) -> None:
         """Forward waiting messages while the outgoing link can take them."""
-        out = self.out
-        if out is not None and not out.link.attached:
+        out = self.transit.out
+        if out is None or not out.link.attached:
             return
-        while self.waiting and out is not None and out.can_take:
+        waiting = self.transit.waiting
+        while waiting and out.can_take:
             if self.relay.is_control:
                 # A discharge must not overtake earlier transfers or dispositions on any session.
-                if self.relay.session.path.is_busy:
-                    out.connection.after_input(self.relay.wake)
+                if not self.relay.session.path.forward_all():
+                    out.after_progress(self.relay.wake)
                     return
+                if self.ended:
+                    return  # One of those messages was malformed, and has forced a rollback.
                 out.connection.engine.flush_dispositions()
-            self.waiting.popleft().start((out,))
+            waiting.popleft().start((out,))
             out.connection.schedule_output()
-        if not self.waiting and (self.drain_pending or self.echo_pending) and self.link.credit <= 0:
-            self._answer_flow()
+        self._answer_flow(out)
+
+    def forward_all(self) -> bool:
+        """Forward the messages in transit, even if their credit was revoked. Return whether all are written."""
+        if not self.transit.is_written:
+            self.transit.reclaim_credit()
+            self.relay.wake()
+        return self.transit.is_written
 
     def reject_malformed(self, delivery: Delivery, error: AmqpError) -> None:
         """Reject a malformed streamed message and close the link."""
@@ -209,7 +229,7 @@ class RelayIn(IncomingEndpoint):
         if not (cannot_reject or delivery.settled):  # a relayed rejection may already have settled it
             response = TransactionalState(state.txn_id, outcome) if isinstance(state, TransactionalState) else outcome
             session.disposition(delivery, response, True)
-        dropped = [each for each in self.unforwarded(ended_here=True) if each is not delivery]
+        dropped = self.unforwarded(with_incomplete=self.link.current is not delivery)
         self._end(error)
         if rollback_error is not None:
             if in_transaction and cannot_reject:
@@ -219,10 +239,12 @@ class RelayIn(IncomingEndpoint):
     def _end(self, error: AmqpError) -> None:
         """Close both sides of the link because of an error by the sender."""
         self.link.detach(closed=True, error=error)
-        other = self.relay.other(self.link)
-        if other is not None:
-            other.detach(closed=True)
-        self.stop_relaying()
+        self.stop_receiving()
+        if self.transit.count_unconfirmed() and self.relay.flush(self, closed=True):
+            return
+        if (out := self.transit.out) is not None:
+            out.link.detach(closed=True)
+        self.relay.stop_relaying()
 
     # --- the forwarding.Upstream protocol
 
@@ -241,8 +263,8 @@ class RelayIn(IncomingEndpoint):
         self.connection.schedule_output()
 
     def finished(self, message: ForwardedMessage) -> None:
-        if message in self.waiting:
-            self.waiting.remove(message)
+        if message in self.transit.waiting:
+            self.transit.waiting.remove(message)
 
     def direct_finished(self) -> None:
         """Do nothing: the broker manages the credit."""
@@ -250,37 +272,49 @@ class RelayIn(IncomingEndpoint):
     # --- cleanup
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
-        dropped = self.unforwarded(ended_here=False)
-        self._abort_partial()
+        self.stop_receiving()
+        transit = self.transit
+        # A broker takes back its unsettled messages itself, and a client sees that they have no outcome.
+        sends_all = self.is_near and not (self.link.local_closed or transit.lacks_credit)
+        if (sends_all or transit.count_unconfirmed()) and self.relay.flush(self, closed, error):
+            return
+        dropped = self.unforwarded(with_incomplete=False)
         self.relay.detached(self.link, closed, error)
         self.report_dropped(dropped)
 
-    def unforwarded(self, *, ended_here: bool) -> list[Delivery]:
-        """Return the deliveries that ending the link now would drop.
+    def unforwarded(self, *, with_incomplete: bool) -> list[DeliveryState | None]:
+        """Return the states of the client's messages that ending the link now would drop.
 
-        A partly received delivery counts only if the router ends the link (``ended_here``). A sender that detaches
-        withdraws that delivery itself.
+        A partly received message counts only if the router ends the link. A sender that detaches withdraws it.
         """
-        if not self.is_near or self.ended:
+        if not self.is_near or self.relay.stopped:
             return []
-        unfinished = self.link.current
-        dropped = [message.delivery for message in self.waiting if message.delivery is not unfinished]
-        if ended_here and unfinished is not None and not unfinished.oversize:
-            dropped.append(unfinished)
-        return dropped
+        return self.transit.states(with_incomplete=with_incomplete)
 
-    def report_dropped(self, deliveries: list[Delivery]) -> None:
-        """Prevent the transactions of dropped deliveries from committing."""
-        for delivery in deliveries:
-            self.connection.record_dropped(self.link.session, f"the link {self.link.name!r}", delivery.remote_state)
+    def report_dropped(self, states: list[DeliveryState | None]) -> None:
+        """Prevent the transactions of dropped messages from committing."""
+        for state in states:
+            self.connection.record_dropped(self.link.session, f"the link {self.link.name!r}", state)
 
-    def stop_relaying(self) -> None:
-        """Stop relaying and discard the waiting messages."""
+    def stop_receiving(self) -> None:
+        """Ignore further input, and abort a partly received message."""
         self.ended = True
         self._abort_partial()
-        waiting, self.waiting = self.waiting, deque()
-        for message in waiting:
-            message.forget()
+
+    def stop_relaying(self) -> None:
+        """Discard the messages in transit."""
+        if self.is_near and (count := self.transit.count_unconfirmed()):
+            text = "router %r dropped %d pre-settled messages, because the link %r has lost its broker"
+            _log.warning(text, self.connection.node.router_id, count, shortened(self.relay.name))
+        # The waiting messages go first, because an abort would start the next one.
+        self.transit.discard_waiting()
+        self.stop_receiving()
+        self.connection.schedule_output()
+        if (out := self.transit.out) is not None:
+            out.stopped = True
+            if out.streaming is not None:
+                out.streaming.message.abort()
+            out.connection.schedule_output()
 
     def lost(self) -> None:
         """Do nothing: the `RelaySession` ends the other side."""
@@ -312,18 +346,11 @@ class RelayOut(Egress):
         """Relay the receiver's flow frame."""
         source = self.relay.incoming
         if source is not None and not self.stopped:
-            source.wake()
-            source.relay_credit(self)
+            source.relay_credit()
+            self.relay.wake()
 
     def detached(self, closed: bool, error: AmqpError | None = None) -> None:
         self.relay.detached(self.link, closed, error)
-
-    def stop_relaying(self) -> None:
-        """Stop sending and abort a partially sent message."""
-        if self.streaming is not None:
-            self.streaming.message.abort()
-        self.stopped = True
-        self.queue.clear()
 
     def lost(self) -> None:
         """Do nothing: the `RelaySession` ends the other side."""
@@ -370,14 +397,16 @@ class RelayPath:
         """Whether the onward connection leads to another router."""
         return self.connection is not None and self.connection.is_neighbour
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether any session has messages that have not been forwarded yet."""
-        return any(session.is_busy for session in self.sessions)
+    def forward_all(self) -> bool:
+        """Forward the client's messages on every session as far as possible, and return whether all are written."""
+        return all(source.forward_all() for session in self.sessions[:] for source in session.senders())
 
     def opened(self, connection: RouterLinkHost) -> None:
         """Begin the waiting sessions on the newly opened connection."""
         self.connection = connection
+        if not self.sessions:
+            # The client left during the handshake.
+            self._on_closed(self)
         for session in self.sessions[:]:
             session.open()
 
@@ -398,13 +427,16 @@ class RelayPath:
 class RelaySession:
     """The broker-side counterpart of a client-side session, and the links relayed between them."""
 
-    __slots__ = ("far", "links", "ended", "path")
+    __slots__ = ("_has_sent_end", "far", "links", "ended", "is_lingering", "path")
 
     def __init__(self, path: RelayPath) -> None:
         self.path = path
         self.far: EngineSession | None = None
         self.links: list[RelayLink] = []
         self.ended = False
+        self.is_lingering = False
+        """Whether the near session has ended, and the far one is still flushing or awaits its peer's end."""
+        self._has_sent_end = False
         path.sessions.append(self)
         self.open()
 
@@ -421,18 +453,10 @@ class RelaySession:
         for link in self.links[:]:
             link.attach_far()
 
-    @property
-    def is_busy(self) -> bool:
-        """Whether messages for the broker, excluding coordinator requests, are still waiting."""
-        if self.far is not None and self.far.backlog:
-            return True
-        return any(
-            end.streaming is not None or bool(link.incoming and link.incoming.waiting)
-            for link in self.links
-            if not link.is_control
-            for end in link.ends.values()
-            if isinstance(end, RelayOut) and end.link is link.far
-        )
+    def senders(self) -> list[RelayIn]:
+        """Return the endpoints that receive the client's messages, excluding coordinator requests."""
+        sources = (link.incoming for link in self.links if not link.is_control)
+        return [source for source in sources if source is not None and source.is_near]
 
     def refuse(self, error: AmqpError) -> None:
         """Detach all links, because the far session is unavailable."""
@@ -441,41 +465,79 @@ class RelaySession:
             link.fail(error)
         self.links.clear()
         self.path.leave(self)
+        if self.is_lingering:
+            self.is_lingering = False
+            is_confirmed = self.far is not None and self.far.remote_closed and self._has_sent_end
+            self.path.inbound.relay_ended(self, None if is_confirmed else error)
 
     def add(self, link: RelayLink) -> None:
         self.links.append(link)
         if self.far is not None:
             link.attach_far()
 
-    def near_lost(self) -> None:
-        """End the far session after the near one ended."""
+    def near_lost(self, *, is_clean: bool) -> None:
+        """End the far session after the near one ended.
+
+        After a clean end, all complete messages are forwarded first. After a failure, that applies only to links with
+        messages that nobody would send again. A waiting discharge is always dropped, so its transaction rolls back.
+        """
         if self.ended:
             return
         self.ended = True
+        for source in self.senders():
+            source.stop_receiving()
+            if is_clean or source.transit.count_unconfirmed():
+                source.relay.flush(source, closed=False)
+        is_flushing = any(source.relay.is_flushing for source in self.senders())
+        self.is_lingering = self.far is not None and (is_clean or is_flushing)
         for link in self.links:
-            link.stop_relaying()
+            link.near_lost(detaches=is_flushing)
+        if self.is_lingering:
+            self.end_if_flushed()
+            return
         self.links.clear()
         if self.far is not None and self.path.connection is not None:
             self.path.connection.end_session(self.far)
         self.path.leave(self)
 
+    def end_if_flushed(self) -> None:
+        """End a lingering session once its messages are written. The peer's answer leads to `far_lost`."""
+        if not self.is_lingering or any(link.is_flushing for link in self.links):
+            return
+        if self.far is not None and self.path.connection is not None:
+            self._has_sent_end = True
+            self.far.end()
+            self.path.connection.schedule_output()
+
     def far_lost(self, error: AmqpError) -> None:
         """Detach the near links with an error after the far session ended."""
-        if not self.ended:
+        if self.is_lingering or not self.ended:
             self.refuse(error)
+
+
+class PendingDetach(NamedTuple):
+    """A detach that waits behind the messages of ``source``, whose own link may have been freed meanwhile."""
+
+    source: RelayIn
+    closed: bool
+    error: AmqpError | None
 
 
 class RelayLink:
     """A client-side link (``near``) and its broker-side counterpart (``far``)."""
 
-    __slots__ = ("_forwarding", "far", "is_control", "name", "near", "ended", "session")
+    __slots__ = ("_forwarding", "_pending", "far", "is_control", "name", "near", "ended", "session", "stopped")
 
     def __init__(self, session: RelaySession, near: Link, name: str, connection: RouterLinkHost) -> None:
         self.session = session
         self.near = near
         self.name = name
         self.far: Link | None = None
+        self.stopped = False
+        """Whether messages are no longer relayed. Outcomes and the answer to a detach still are."""
         self.ended = False
+        """Whether the near link needs no more answers."""
+        self._pending: PendingDetach | None = None
         self.is_control = isinstance(near.remote_target, Coordinator)
         """Whether the link leads to a transaction coordinator. It is unrelated to the routers' control links."""
         self._forwarding = False
@@ -487,12 +549,6 @@ class RelayLink:
         link.context = end
         return end
 
-    @property
-    def ends(self) -> dict[Link, RelayEnd]:
-        """The endpoints that currently exist, by link."""
-        links = (self.near,) if self.far is None else (self.near, self.far)
-        return {link: link.context for link in links if link.context is not None}
-
     def other(self, link: Link) -> Link | None:
         """Return the counterpart of a link."""
         return self.far if link is self.near else self.near
@@ -500,6 +556,8 @@ class RelayLink:
     @property
     def incoming(self) -> RelayIn | None:
         """The endpoint that receives messages."""
+        if self._pending is not None:
+            return self._pending.source
         link = self.far if self.near.is_sender else self.near
         end = None if link is None else link.context
         return end if isinstance(end, RelayIn) else None
@@ -524,12 +582,19 @@ class RelayLink:
         """Attach the far link with the fields of the client's attach."""
         session, near, path = self.session.far, self.near, self.session.path
         connection = path.connection
+        if self.stopped:
+            return
         assert session is not None and connection is not None
         properties: dict[Any, Any] | Mapping[Any, Any] | None = near.remote_properties
         name = self.name
         if path.is_hop:
             properties = {**(properties or {}), ROUTE: [path.broker_id, path.origin, self.name, path.container]}
             name = f"{path.origin}:{self.name}"
+        previous = connection.engine.link_names.get((name, not near.is_sender))
+        if previous is not None and isinstance(previous.context, RelayOut) and previous.context.relay.is_flushing:
+            # The client has reused the name of a link whose detach is still to be relayed.
+            connection.after_output(self.attach_far)
+            return
         attach = session.receiver if near.is_sender else session.sender
         try:
             self.far = far = attach(
@@ -552,6 +617,8 @@ class RelayLink:
         far.relays_echo = True
         far.stream_threshold = 0 if far.is_sender else STREAM_THRESHOLD
         session.context.append(self._create_endpoint(connection, far))
+        receiving, sending = (far, near) if near.is_sender else (near, far)
+        receiving.context.transit.out = sending.context
         connection.schedule_output()
 
     # --- peer events
@@ -572,8 +639,10 @@ class RelayLink:
             max_message_size=min(limits, default=0),
             properties=far.remote_properties,
         )
-        for end in self.ends.values():
-            if isinstance(end, RelayIn) or end.has_pending_flow:
+        for end in (near.context, far.context):
+            if isinstance(end, RelayIn):
+                end.relay_flow()
+            elif end is not None and end.has_pending_flow:
                 end.flowed()
         _schedule_output(near)
 
@@ -581,58 +650,104 @@ class RelayLink:
     def _is_lookup(self) -> bool:
         return self.near.is_sender and self.near.remote_source is None
 
+    # --- closing
+
+    @property
+    def is_flushing(self) -> bool:
+        """Whether the sender has left, and its last messages are still being forwarded."""
+        return self._pending is not None
+
+    def flush(self, source: RelayIn, closed: bool, error: AmqpError | None = None) -> bool:
+        """Forward the messages in transit, and then detach the receiver. Return False if there is nothing to do."""
+        if self._pending is not None:
+            return True
+        out = source.transit.out
+        if out is None or self.stopped or self.is_control or source.transit.is_written or not out.link.remote_open:
+            return False
+        self._pending = PendingDetach(source, closed, error)
+        self._continue_flush()
+        return True
+
+    def _continue_flush(self) -> None:
+        if self._pending is None:
+            return
+        source, closed, error = self._pending
+        out = source.transit.out
+        assert out is not None
+        if not source.forward_all():
+            out.after_progress(self._continue_flush)
+            return
+        out.link.detach(closed=closed, error=error)
+        self.stop_relaying()
+        self.session.end_if_flushed()
+
     def detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         """Relay a detach. The peer that detached first gets its response only after the other peer has responded."""
         other = self.other(link)
-        if link.local_closed or other is None or self.ended:
-            self._finish_detach(link, closed, error)
-            return
-        if other.local_closed:
-            link.detach(closed=closed)
-            return
-        if link is self.far and self.near.allows(LOCAL_OPEN):
+        source = self.incoming
+        dropped = source.unforwarded(with_incomplete=True) if source is not None and source.link is other else []
+        if self.ended or other is None:
+            self._finish_detach(link, closed)
+        elif link.local_closed or other.remote_closed or other.local_closed:
+            other.detach(closed=closed, error=error)
+            self._finish_detach(link, closed)
+        elif link is self.far and self.near.allows(LOCAL_OPEN):
             self.near.refuse(
                 error or AmqpError("amqp:internal-error", "the broker detached the link without giving a reason")
             )
             link.detach(closed=closed)
         else:
             other.detach(closed=closed, error=error)
-            if isinstance(other.context, RelayIn):
-                other.context.report_dropped(other.context.unforwarded(ended_here=True))
-        _schedule_output(other)
-
-    def _finish_detach(self, link: Link, closed: bool, error: AmqpError | None) -> None:
-        """Detach whichever side is still open, and remove the link from its session."""
-        other = self.other(link)
-        self.ended = True
-        if not link.local_closed:
-            link.detach(closed=closed)
-        if other is not None and not other.local_closed:
-            other.detach(closed=closed, error=error)
+        self.stop_relaying()
+        if other is not None:
             _schedule_output(other)
+        if source is not None:
+            source.report_dropped(dropped)
+        self.session.end_if_flushed()
+
+    def _finish_detach(self, link: Link, closed: bool) -> None:
+        """Answer a detach unless it is an answer itself, and remove the link from its session."""
+        self.ended = True
+        link.detach(closed=closed)
         if self in self.session.links:
             self.session.links.remove(self)
 
+    def near_lost(self, *, detaches: bool) -> None:
+        """Stop after the near session ended, unless the client's messages are being flushed.
+
+        With ``detaches``, the broker is told at once, so that it delivers nothing more while other links are flushed.
+        """
+        self.ended = True
+        if self.is_flushing and not self.near.is_sender:
+            return
+        self.stop_relaying()
+        if detaches and self.far is not None:
+            # A closing detach would delete a durable subscription.
+            self.far.detach(closed=False)
+
     def fail(self, error: AmqpError) -> None:
         """Reject or detach the near link, because the far link is unavailable."""
-        if self.ended:
-            return
-        end = self.near.context
-        dropped = end.unforwarded(ended_here=True) if isinstance(end, RelayIn) else []
+        source = self.incoming
+        dropped = [] if source is None else source.unforwarded(with_incomplete=True)
         self.stop_relaying()
-        if self.near.allows(LOCAL_OPEN):
-            self.near.refuse(error)
-        else:
-            self.near.detach(closed=True, error=error)
-        if dropped:
-            end.report_dropped(dropped)
-        _schedule_output(self.near)
+        if not self.ended:
+            self.ended = True
+            if self.near.allows(LOCAL_OPEN):
+                self.near.refuse(error)
+            else:
+                self.near.detach(closed=True, error=error)
+            _schedule_output(self.near)
+        if source is not None:
+            source.report_dropped(dropped)
 
     def stop_relaying(self) -> None:
-        """Stop relaying on both endpoints."""
-        self.ended = True
-        for end in self.ends.values():
-            end.stop_relaying()
+        """Discard the messages in transit, and relay no more."""
+        source = self.incoming
+        self._pending = None
+        if not self.stopped:
+            self.stopped = True
+            if source is not None:
+                source.stop_relaying()
 
 
 def _schedule_output(link: Link) -> None:
