@@ -116,7 +116,7 @@ def test_abort_is_invisible_to_blocked_subscribers(transport: str, topology: str
                 each.attach("news", 0, True)
                 each.flow(1, window=1 << 30 if each is started else 0)
             network.wait_for_address("news")
-            network["INT.B"].router._wait_until(lambda: credit(network["INT.B"], "news") == 3, "credit of all", 10.0)
+            network["INT.B"].router._wait_until(lambda _: credit(network["INT.B"], "news") == 3, "credit of all", 10.0)
             sender.sender("news")
             sender.begin_message(*PARTS)
             assert started.read_transfer(more=True).payload

@@ -195,7 +195,7 @@ def test_wait_timeout_names_failed_connector(transport: str, unused_port: int) -
         router.start()
     network._connect("EA1", "INT.A")
     (connector,) = network["INT.A"].router.connectors
-    network["INT.A"].router._wait_until(lambda: bool(connector.error), "the failure", TIMEOUT)
+    network["INT.A"].router._wait_until(lambda _: bool(connector.error), "the failure", TIMEOUT)
     with pytest.raises(jmsish.OperationTimeoutError) as failed:
         network.wait(0.5)
     network.stop()

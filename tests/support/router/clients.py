@@ -110,7 +110,7 @@ def wait_for_all_routes(network: RouterNetwork, address: str) -> None:
     for router in network:
         count, table = len(router.router.neighbours), router.router._node.routing_table
 
-        def has_all_routes(table: Any = table, count: int = count) -> bool:
+        def has_all_routes(_: Any, table: Any = table, count: int = count) -> bool:
             return len(list(table.routes(ADDRESS + address))) == count
 
         router.router._wait_until(has_all_routes, f"receivers of {address!r} behind all its neighbours", TIMEOUT)
