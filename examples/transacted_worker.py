@@ -62,19 +62,25 @@ def process_orders(session: jmsish.Session, prefix: str) -> int:
     dead_letters = session.create_producer(f"{prefix}.dead")
     rates = RateTable()
     failures = 0
-    while (message := orders.receive(timeout=1)) is not None:
+    while True:
+        message = None
         try:
             with session.transaction():
+                # During a failover, the first call times out, and the second waits for the broker.
+                message = orders.receive(timeout=1) or orders.receive_no_wait()
+                if message is None:
+                    return failures
                 # Artemis keeps the count of a message above 100 kB at 1, and moves it to its own DLQ in the end.
                 if message.delivery_count > MAX_ATTEMPTS:
                     dead_letters.send(message, message_id=message.jms_message_id)
                 else:
                     invoices.send(create_invoice(message.body, rates))
         except Exception as error:
-            print(f"  attempt {message.delivery_count} failed: {error!r}")
+            if message is None and orders.is_closed:
+                raise
+            print(f"  an attempt failed: {error!r}")
             failures += 1
             time.sleep(RETRY_DELAY)
-    return failures
 
 
 def drain(session: jmsish.Session, queue: str) -> list[Any]:
