@@ -56,7 +56,8 @@ class BaseConnection:
 
     @client_id.setter
     def client_id(self, client_id: str) -> None:
-        if not isinstance(client_id, (str, type(None))):
+        given: object = client_id
+        if given is not None and not isinstance(given, str):
             check_client_id(client_id)  # within the step, its TypeError would count as an interrupt
         self._driver.call(self._core.set_client_id, client_id)
 

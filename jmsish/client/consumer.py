@@ -26,6 +26,7 @@ from jmsish.client.link_state import RESTORING, LinkOwner
 from jmsish.client.operations import Interrupted, Procedure, ReconnectWaiter, StepFuture, close_quietly, complete, fail
 from jmsish.client.prefetch import ByteBudget
 from jmsish.client.redelivery import Requeue, is_taken_back, priority_of, with_delivery_count
+from jmsish.client.requeue import leave_detach
 from jmsish.client.streams import start_streaming
 from jmsish.client.subscriptions import Subscription
 from jmsish.codec import DecodeError
@@ -923,6 +924,13 @@ class ClientConsumer(LinkOwner):
         if self.unsettled:
             self.session.deliveries.flush_lazy()  # A pending DUPS_OK acknowledgement would delay the detach.
         self._start_closing()
+        try:
+            yield from self._return_unread_and_detach()
+        except BaseException:
+            leave_detach(self)
+            raise
+
+    def _return_unread_and_detach(self) -> Procedure[None]:
         try:
             if self.link is not None:
                 yield from self.session.requeue([self], self.session.connection.close_deadline())

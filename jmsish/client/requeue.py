@@ -17,12 +17,12 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure, StepFuture, complete
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError
 
 if TYPE_CHECKING:
+    from jmsish.client.consumer import ClientConsumer
     from jmsish.client.session import ClientSession
 
 
@@ -113,6 +113,10 @@ class RequeueOperation:
             self.release_unread()
         if (order := session.deliveries.order) is not None:
             yield from order.free_stranded(self._consumers, None)
+        for consumer in self._consumers:
+            if consumer.closed:
+                consumer.end_drain()
+                yield from _finish_detach(consumer)
 
 
 def fetch_returned(consumer: ClientConsumer) -> Procedure[None]:
@@ -125,6 +129,22 @@ def fetch_returned(consumer: ClientConsumer) -> Procedure[None]:
             _run_unattended(session, [consumer], _finish_drain(consumer))
         else:
             consumer.end_drain()
+
+
+def leave_detach(consumer: ClientConsumer) -> None:
+    """Keep the session's next consumer behind the messages that the detach of an unfinished close returns."""
+    session = consumer.session
+    if consumer.held is None and not consumer.browsing and consumer not in session.unattended_drains:
+        _run_unattended(session, [consumer], _finish_detach(consumer))
+
+
+def _finish_detach(consumer: ClientConsumer) -> Procedure[None]:
+    session = consumer.session
+    if not session.connection.vendor.closes_without_release or (consumer.link is not None and consumer.link.attached):
+        return
+    yield consumer.ended, None
+    if session.is_active and not session.is_interrupted:
+        yield session.round_trip(), None  # Artemis responds to the detach before it requeues.
 
 
 def _can_go_on_unattended(consumer: ClientConsumer) -> bool:

@@ -886,6 +886,8 @@ class ClientSession:
         finally:
             unacknowledged = self.deliveries.take_unacknowledged()
             if self.failure is None:
+                if self.controller is not None:
+                    self.controller.close_nowait()
                 self.deliveries.return_to_broker(consumers, unacknowledged)
                 # After a detach, Artemis requeues before it responds to the end. Without one, it does so later.
                 for consumer in consumers:

@@ -514,6 +514,11 @@ class TransactionController:
             yield self._send_discharge(commit=False), self._connection.request_deadline()
             self._state, self._summary = NONE, None
 
+    def close_nowait(self) -> None:
+        """Write the rollback of a close that ends early. Artemis keeps the work of a session that merely ends."""
+        if self.has_work:
+            self._send_discharge(commit=False)
+
     def _send_discharge(self, commit: bool) -> Future[Any]:
         assert self.posting is not None
         txn_id = self.posting.txn_id

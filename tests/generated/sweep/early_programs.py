@@ -381,6 +381,7 @@ async def template_send(case, template, end_early):
 
 @template_program
 async def template_queue_info(case, template, end_early):
+    await case.send(template, "good", case.target, "x")  # Some brokers create the queue only now.
     await end_early(lambda: template.queue_info(case.target))
     assert await call(template.queue_info(case.target)) is not None, "a queue is not found"
 

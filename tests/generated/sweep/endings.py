@@ -86,6 +86,7 @@ class EarlyEndCase(Case):
             if not isinstance(error, (PlannedError, jmsish.JMSError, self._thrown or ())):
                 raise
             if isinstance(error, jmsish.UnsupportedFeatureError):
+                await self.wait_for_live_sender()
                 raise
             self.error = error
         finally:

@@ -58,3 +58,15 @@ def test_silent_broker_does_not_end_the_drain(peer, consumer):
 def test_lost_connection_ends_the_drain(peer, consumer):
     peer.core.receive_eof()
     assert consumer.find_pause() is None
+
+
+def test_close_that_ends_in_its_drain_writes_the_rollback(peer):
+    consumer = peer.consumer(peer.session())
+    peer.enqueue(1)
+    peer.receive(consumer, 1)
+    peer.answers_drains = False
+    close = consumer.session.close()
+    next(close)
+    with pytest.raises(KeyboardInterrupt):
+        close.throw(KeyboardInterrupt())
+    assert peer.take_log()[-2:] == ["rollback", "end"]
