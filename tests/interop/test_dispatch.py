@@ -318,3 +318,20 @@ class TestDiagnostics:
         card = check(router.url, queue=unique("plain"))
         assert [(each.scenario, each.why) for each in card.results if each.result == "fail"] == []
         assert card.passed > 90
+
+
+@on_brokers("artemis")
+def test_rollback_over_a_link_route_keeps_the_order(server, tmp_path):
+    bodies = [str(number) for number in range(50)]
+    with Dispatch(tmp_path, server) as router:
+        router.wait_for_route()
+        for _ in range(3):
+            queue = server.create_queue()
+            fill(server.url, queue, bodies)
+            with jmsish.connect(router.url) as connection:
+                session = connection.create_session(transacted=True)
+                consumer = session.create_consumer(queue)
+                for body in bodies:
+                    for finish in (session.rollback, session.commit):
+                        assert consumer.receive(TIMEOUT).body == body
+                        finish()

@@ -9,7 +9,7 @@ import pytest
 from tests.support.jms.api import Api
 from tests.support.jms.hooks import PAIRS
 from tests.support.jms.routed import ROUTED_VARIANTS, RoutedApi
-from tests.support.jms.steps import create_env, expect, send
+from tests.support.jms.steps import create_env, expect, numbered, redelivered, send
 from tests.support.scenarios.prefetch_scenarios import PrefetchScenarios
 
 
@@ -34,3 +34,15 @@ async def test_client_connects_through_the_edge_router(api: Api) -> None:
     await send(env.connection, "orders", "m2")
     await env.session.commit()
     await env.queue.assert_depth(1)
+
+
+@pytest.mark.slow
+async def test_rollback_keeps_the_order_and_counts_only_what_was_received(api: Api) -> None:
+    env = await create_env(api, "transacted", numbered(1, 10))
+    consumer = await env.consumer()
+    for body in numbered(1, 10).split():
+        await expect(consumer, body)
+        await env.session.rollback()
+        await expect(consumer, redelivered(body))
+        await env.session.commit()
+    await env.queue.assert_depth(0)
