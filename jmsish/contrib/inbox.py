@@ -30,6 +30,7 @@ from jmsish.app.policy import DependencyDown
 from jmsish.contrib.claim import Claim, PartlyCommitted, may_update
 from jmsish.contrib.claim_limits import ServerLimits, read_server_limits
 from jmsish.contrib.claim_wait import ClaimWait
+from jmsish.contrib.database_errors import database_down, is_lock_timeout
 from jmsish.contrib.keepalives import ClientKeepalives
 from jmsish.contrib.list_claim import ListClaim
 from jmsish.contrib.rows import create_row
@@ -237,6 +238,8 @@ class Attempt:
         self.wait = ClaimWait(context)
         self.warn_once = warn_once
         self.has_begun_handler = False
+        self._is_on_sqlite = False
+        self._is_committing = False
         self.earlier_key = earlier_key
         self.context = context
         self._first_send = len(context.sent)  # earlier ones belong to outer middleware
@@ -261,6 +264,7 @@ class Attempt:
         with self.wait.limit(sql):
             self.claim.insert(sql, self.wait.limits)
         self.access = TableAccess(sql, self.claim)
+        self._is_on_sqlite = sql.vendor == "sqlite"
         if self._expects_switch:
             self.access.expect_switch(may_be_read_only=True)
 
@@ -276,8 +280,12 @@ class Attempt:
             # The worker would report a cause in place of this error.
             raise held from None
 
-    def raise_if_switch_was_missed(self, error: BaseException) -> None:
-        """Have a failed attempt repeated for free, once, if it might have worked had the inbox expected a switch."""
+    def raise_if_inbox_has_failed(self, error: BaseException) -> None:
+        """Have an attempt repeated for free if the inbox's own step has failed, through no fault of the message."""
+        # Unless SQLite is in WAL mode, any reader holds up every commit.
+        if self._is_on_sqlite and self._is_committing and is_lock_timeout(error):
+            raise database_down(error) from error
+        # The attempt might have worked had the inbox expected a switch. This happens once for each listener.
         if self.access.was_out_of_reach and not self._expects_switch:
             self._switching_listeners.add(self._listener)
             raise DependencyDown(
@@ -307,6 +315,7 @@ class Attempt:
 
     def before_commit(self) -> None:
         """Let a test harness lose the commit, which raises. Call this after the transaction's last statement."""
+        self._is_committing = True
         if harnesses:
             for harness in list(harnesses.values()):
                 harness.before_database_commit(self._get_handled())

@@ -48,7 +48,7 @@ class ModelInbox(Inbox):
                     attempt.end_handler()
                     if attempt.access.withdraw():
                         raise PartlyCommitted(error) from error
-                    attempt.raise_if_switch_was_missed(error)
+                    attempt.raise_if_inbox_has_failed(error)
                 raise
             finally:
                 if attempt.needs_cleanup:

@@ -162,7 +162,7 @@ class EngineInbox(_BaseInbox):
             attempt.end_handler()
             if _withdraw_claim(connection, attempt):
                 raise PartlyCommitted(error) from error
-            attempt.raise_if_switch_was_missed(error)
+            attempt.raise_if_inbox_has_failed(error)
             _raise_if_blameless(error, was_invalidated)
             raise
 
@@ -258,7 +258,7 @@ class AsyncEngineInbox(_BaseInbox):
                 if await wait_for(connection.run_sync(_withdraw_claim, attempt), timeout):
                     raise PartlyCommitted(error) from error
             if isinstance(error, Exception):
-                attempt.raise_if_switch_was_missed(error)
+                attempt.raise_if_inbox_has_failed(error)
                 _raise_if_blameless(error, was_invalidated)
             raise
 
