@@ -69,6 +69,7 @@ def _check_option_values(options: SendOptions, validate_names: bool) -> None:
     trial.validate_property_names = validate_names
     if properties := options.get("properties"):
         set_properties(trial, properties)
+    if properties or isinstance(properties, Mapping):  # the handler may fill an empty mapping later
         options["properties"] = dict(properties)
     trial.jms_correlation_id = options.get("correlation_id")
     trial.jms_type = options.get("type")
@@ -380,6 +381,11 @@ class ListenerContext:
     def close(self) -> None:
         """Reject further sends. The worker calls this when the handler returns or raises."""
         self._closed = True
+
+    def _narrow_to_message(self) -> None:
+        """Leave out the rest of the list with which the message was last attempted, for its observers."""
+        if self._message_list is not None:
+            self._message_list.messages = [self._message]
 
     def _begin_wait(self) -> None:
         """Stop the clock of the time limit, because the inbox waits for the database."""

@@ -164,6 +164,9 @@ class Listeners:
         returns the handler's result. What the function returns or raises counts as the handler's. Middleware that is
         registered first runs outermost. For async handlers, use ``async def`` and await ``call_next()``.
 
+        Middleware that shapes a reply belongs inside the inbox. The inbox stores a reply to a named queue itself and
+        returns None, so a result of middleware around it would be a second reply.
+
         For a listener with ``list_size``, the function runs once for each list, and reads ``context.messages``. It must
         declare that it is made for this by having an attribute ``takes_lists`` that is true.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field, replace
@@ -18,6 +19,7 @@ from jmsish.destination import Destination, Queue
 from jmsish.message import Message
 
 _MAX_LIST_SIZE = 1000
+_STRING_OR_NAME = re.compile(r"'[^']*'|[\w$]+")
 
 
 @dataclass(frozen=True)
@@ -55,11 +57,6 @@ class Source:
     def is_private(self) -> bool:
         """Whether each consumer has a queue of its own, which ends with it, as a plain topic subscriber does."""
         return self.destination.is_topic and self.subscription is None and not self.is_fully_qualified
-
-    @property
-    def outlasts_consumer(self) -> bool:
-        """Whether the source is sure to keep its messages, and to collect new ones, while no consumer is attached."""
-        return not self.destination.is_topic or self.durable or self.is_fully_qualified
 
     @property
     def is_fully_qualified(self) -> bool:
@@ -172,6 +169,8 @@ class Listener:
         self.facts = facts
         self.error_names: set[str] = set()
         self.has_warned_of_result = False
+        self.reads_exchange = False
+        """Whether the destination is named like a queue, but has turned out to be an exchange."""
         self.unrouted = UnroutedSends(name)
         self.settings = settings
         self.policy = settings.policy
@@ -294,6 +293,29 @@ def find_competitors(dispatchers: Iterable[Dispatcher]) -> list[list[Listener]]:
         if source.selector is None and not may_be_private and None in dispatcher.listeners:
             by_source.setdefault(source, []).append(dispatcher.listeners[None])
     return [listeners for listeners in by_source.values() if len(listeners) > 1]
+
+
+def find_stranded_retries(dispatchers: Iterable[Dispatcher]) -> list[Listener]:
+    """Return the listeners whose selector tests ``JMSXUserID``, which their delayed copies cannot keep."""
+    return [
+        listener
+        for dispatcher in dispatchers
+        if dispatcher.retry_queue == dispatcher.source.destination
+        and "JMSXUserID" in _STRING_OR_NAME.findall(dispatcher.source.selector or "")
+        for listener in dispatcher.listeners.values()
+        if listener.policy.requeues
+    ]
+
+
+def find_unawaited_inboxes(dispatchers: Iterable[Dispatcher]) -> list[Listener]:
+    """Return the listeners that have a plain handler under an async inbox."""
+    return [
+        listener
+        for dispatcher in dispatchers
+        for listener in dispatcher.listeners.values()
+        if not listener.pipeline.handler.is_async
+        and any(isinstance(each, InboxMiddleware) for each in listener.pipeline.async_middleware)
+    ]
 
 
 def find_wildcard_types(dispatchers: Iterable[Dispatcher]) -> list[Listener]:

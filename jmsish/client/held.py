@@ -14,6 +14,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import StepFuture
 from jmsish.client.redelivery import is_taken_back
 from jmsish.codec import DecodeError
+from jmsish.codec.states import ACCEPTED, RELEASED
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError
 from jmsish.message import Message, decode_message
@@ -34,6 +35,8 @@ class HeldDeliveries:
         self._consumer = consumer
         self._on_loss = consumer.on_link_lost = on_loss
         self.has_locks = consumer.redelivery.has_locks
+        self.accepts_after_commit = False
+        """Whether deliveries stay out of the transaction, and so stay held if its commit fails."""
         self.received: deque[Delivery] = deque()
         """The consumer appends each delivery here when the application receives it."""
         consumer.held = self.received
@@ -95,6 +98,8 @@ class HeldDeliveries:
             return True
         if controller.accepted is None or controller.loss is not None or controller.rollback_reason is not None:
             return False
+        if self.accepts_after_commit:
+            return True
         # Some brokers report a refused send only by failing the commit, and the messages must then stay held. A failed
         # commit leaves unsettled deliveries with the receiver (Part 4, 4.4.4.2), so do not settle them on such a
         # broker. It settles them itself if the commit succeeds.
@@ -108,7 +113,19 @@ class HeldDeliveries:
 
     def restore(self, deliveries: Sequence[Delivery]) -> None:
         """Hold accepted deliveries again after a failed commit, unless the broker has taken them back."""
-        self._consumer.unsettled += sum(map(self.holds, deliveries))
+        if not self.accepts_after_commit:
+            self._consumer.unsettled += sum(map(self.holds, deliveries))
+
+    def accept_committed(self, deliveries: Sequence[Delivery]) -> None:
+        """Accept the deliveries that `accepts_after_commit` has kept out of a successful commit."""
+        for delivery in filter(self.holds, deliveries):
+            self._consumer.session.deliveries.settle(delivery, ACCEPTED)
+
+    def confirm_taken_back(self, deliveries: Sequence[Delivery]) -> None:
+        """Settle the deliveries that the broker has taken back unasked. RabbitMQ sends no others until then."""
+        for delivery in deliveries:
+            if delivery.state is None and is_taken_back(delivery):
+                self._consumer.session.deliveries.settle(delivery, RELEASED)
 
     def leave_locked(self, delivery: Delivery) -> None:
         """Forget a delivery without sending an outcome. The broker delivers other messages until its lock expires."""

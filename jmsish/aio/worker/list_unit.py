@@ -66,7 +66,7 @@ class ListUnit(Unit):
 
     async def _prepare(self, client: Client) -> None:
         limit = client.vendor.max_counted_bytes
-        if self._uncounted is None and limit is not None and not self.subscriber.source.is_private:
+        if self._uncounted is None and limit is not None and not self._receiver.is_private:
             started_at = self._state.subscribed_at
             assert started_at is not None
             self._uncounted = UncountedMessages(limit, self._max_held, client.options.prefetch_bytes, started_at)
@@ -93,7 +93,7 @@ class ListUnit(Unit):
         """
         if self._ahead_of_oversized:
             await super()._on_oversized_message(client, subscribed_at)
-        if self.subscriber.source.outlasts_consumer:
+        if not self._receiver.has_transient_source:
             self._ahead_of_oversized = self._max_held
 
     def _must_fetch_before(self, job: Job) -> bool:

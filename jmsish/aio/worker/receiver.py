@@ -9,31 +9,35 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from time import time_ns
 from typing import Any
 
 from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.session import Session
-from jmsish.aio.worker.client import close_session
+from jmsish.aio.worker.client import close_session, wait_for_outcome
 from jmsish.app.job import Job
 from jmsish.app.oversize import MAX_QUICK_RETURNS
 from jmsish.app.read_ahead import GroupReadAhead
 from jmsish.app.returns import ReturnedMessages
-from jmsish.app.routing import Dispatcher
-from jmsish.client.errors import error_for_outcome
+from jmsish.app.routing import Dispatcher, Source
+from jmsish.client.consumer import ClientConsumer
+from jmsish.client.errors import error_for_outcome, typed_error
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.shared_consumer import Distributor, Redelivery
 from jmsish.client.vendors.rabbitmq.dead_letters import dead_letters_within
 from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
+from jmsish.codec.states import Accepted, Rejected
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import JMSError, TransactionRolledBackError
+from jmsish.errors import JMSError, OperationTimeoutError, TransactionInDoubtError, TransactionRolledBackError
 from jmsish.message import Message
+
+_STOP_POLL_SECONDS = 0.5  # how often the wait for a late commit checks for a stop
 
 
 class Abandoned(Exception):
-    """Ends a unit's subscription at a stop, or after its consumer has failed. The messages in hand go back."""
+    """Makes a unit give up the messages in hand: at a stop, or because it can no longer commit one of them."""
 
 
 class Unconfirmed(Exception):
@@ -48,10 +52,16 @@ class Receiver:
         consumer: The consumer, which starts without prefetch.
         held: Keeps the received messages unsettled until the unit accepts them.
         returned: The rules for messages that have gone back to a quorum queue.
+        source: What the consumer reads.
     """
 
     def __init__(
-        self, session: Session, consumer: MessageConsumer, held: HeldDeliveries, returned: ReturnedMessages
+        self,
+        session: Session,
+        consumer: MessageConsumer,
+        held: HeldDeliveries,
+        returned: ReturnedMessages,
+        source: Source,
     ) -> None:
         self.session = session
         self.consumer = consumer
@@ -60,19 +70,30 @@ class Receiver:
         self.transaction = session._core.controller
         self.reads_stream = consumer._core.redelivery.reads_stream
         self.returned = returned
+        self.source = source
+        self.reads_exchange = _reads_exchange(consumer._core)
+        self.is_private = self.reads_exchange or _reads_plain_topic(consumer._core, source)
+        """Whether the consumer has a queue of its own. Unlike ``Source.is_private``, this allows for the broker."""
+        self.has_transient_source = self.is_private or (source.shared and not source.durable)
+        """Whether the source is known to lose its messages, and to miss new ones, while no consumer is attached."""
         self._core = consumer._core
         self._address = consumer._core.queue_address or consumer._core.address
         self._driver = session._driver
         self.is_traced = session._core.connection.telemetry is not None
 
     @staticmethod
-    def create(session: Session, consumer: MessageConsumer, dispatcher: Dispatcher) -> Receiver:
+    def create(session: Session, consumer: MessageConsumer, dispatcher: Dispatcher, source: Source) -> Receiver:
         consumer.include_unreadable = True  # so that the worker can dead-letter a malformed message
         # After a lost connection, the unit subscribes again by itself. If a failover restored this consumer too, it
         # would take messages, or the place of a single active consumer, that no unit reads.
         session._core.ends_with_connection = True
         returned = ReturnedMessages(consumer._core, dispatcher)
-        return Receiver(session, consumer, HeldDeliveries(consumer._core, returned.on_loss), returned)
+        held = HeldDeliveries(consumer._core, returned.on_loss)
+        receiver = Receiver(session, consumer, held, returned, source)
+        # Classic redelivers the messages of a refused commit only after a close, which a private queue does not
+        # survive. Such a queue cannot repeat a message after a crash either, so only the sends need the transaction.
+        held.accepts_after_commit = receiver.is_private and session._core.connection.vendor.appends_returns
+        return receiver
 
     def pass_on_position(self, session: Session) -> None:
         """If this consumer has read a RabbitMQ stream, have the new session's consumer resume at the same position."""
@@ -216,8 +237,23 @@ class Receiver:
         self.returned.are_held &= self.returned.must_keep(suspect)
         await self._make_unread([] if is_kept else [suspect], self._release_unread())
         self._driver.flush()  # write the releases before the suspect's handler can kill the process
-        if self._core.buffer and self._core.keeps_unread and not self.returned.are_held:
+        if self._core.buffer and self._core.keeps_unread and not (self.returned.are_held or self.has_transient_source):
             raise Abandoned
+
+    async def put_back(self, unfinished: Sequence[Delivery]) -> None:
+        """Have unfinished messages come again on this same consumer.
+
+        If the broker has taken back any of them, release the others, with the unread and waiting messages. Those would
+        otherwise be handled before the redeliveries, out of order.
+        """
+        with self._outlasting_timeout():
+            await self._make_unread(unfinished, self._release_behind(unfinished))
+        self._driver.flush()
+
+    def _release_behind(self, unfinished: Sequence[Delivery]) -> Procedure[None]:
+        if not all(map(self.held.holds, unfinished)):
+            self.held.confirm_taken_back(unfinished)
+            yield from self._release_unread()
 
     async def _make_unread(self, deliveries: Sequence[Delivery], steps: Procedure[None]) -> None:
         """Make received messages unread again, and run ``steps``, which release or reorder the unread messages."""
@@ -237,6 +273,23 @@ class Receiver:
     def has_ended(self) -> bool:
         """Whether the consumer has failed, or its distributor has closed. The unit must then leave."""
         return self._core.failure is not None
+
+    @property
+    def must_stay_open(self) -> bool:
+        """Whether the consumer still works, and its close would delete the backlog."""
+        return self.has_transient_source and not (self.has_ended or self._core.closing)
+
+    def stays_open_after(self, error: Exception) -> bool:
+        """Return whether to go on with this consumer after a failure. Otherwise a close brings the messages back."""
+        connection = self._core.session.connection
+        # Any queue may be set to end with its consumer, so avoid a close that the broker is known not to need.
+        is_requeued = connection.is_direct and connection.profile.name in ("jmsish", "artemis")
+        is_refusal = isinstance(error, TransactionRolledBackError) and not self.has_ended
+        return self.must_stay_open or (is_refusal and is_requeued)
+
+    def _outlasting_timeout(self) -> AbstractContextManager[None]:
+        """Ignore a timeout if the consumer must stay open. The session's next request waits for the broker again."""
+        return suppress(OperationTimeoutError) if self.must_stay_open else nullcontext()
 
     @property
     def has_oversized_message(self) -> bool:
@@ -263,7 +316,12 @@ class Receiver:
         return self._driver.call(lambda: self._core.waiter)
 
     async def commit(
-        self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], confirm_seconds: float
+        self,
+        deliveries: Sequence[Delivery],
+        requests_next: bool,
+        sends: Sequence[Future[Any]],
+        confirm_seconds: float,
+        on_late: Callable[[JMSError], bool],
     ) -> bool:
         """Accept messages in the transaction, and commit.
 
@@ -274,6 +332,8 @@ class Receiver:
             requests_next: Whether to ask for one more message in the same write.
             sends: The outcomes of the sends that the caller has not checked yet.
             confirm_seconds: How long to wait for those outcomes.
+            on_late: Called regularly after the commit's timeout, if the consumer must stay open. Returns whether to
+                stop waiting for the response.
 
         Raises:
             Unconfirmed: The caller must check those outcomes itself. Nothing has been done.
@@ -283,16 +343,43 @@ class Receiver:
         try:
             if not self.is_traced:
                 steps = self._commit(deliveries, requests_next, sends, self._driver.time() + confirm_seconds)
+                delegates = bool(sends) and not sends[-1].done()
                 # The end of the loop must cancel this like the rest of the unit.  # asyncio only
-                return await self._driver.run(steps, cancellable=True, delegates=bool(sends) and not sends[-1].done())
-            if sends:  # a traced commit goes through the public API, so the caller must wait for the outcomes
+                is_committed = await self._driver.run(steps, cancellable=True, delegates=delegates)
+            elif sends:  # a traced commit goes through the public API, so the caller must wait for the outcomes
                 raise Unconfirmed
-            if is_accepted := self._driver.call(self._accept, deliveries, requests_next):
+            elif is_committed := self._driver.call(self._accept, deliveries, requests_next):
                 await self.session.commit()  # the public method adds the span
-            return is_accepted
-        except TransactionRolledBackError:
-            self._driver.call(self.held.restore, deliveries)
-            raise
+        except JMSError as error:
+            outcome = await self._wait_for_late_outcome(error, on_late)
+            is_committed = isinstance(outcome, Accepted)
+            if not is_committed:
+                self._driver.call(self.held.restore, deliveries)
+                if isinstance(outcome, Rejected):
+                    text = "the broker rolled the transaction back"
+                    raise typed_error(TransactionRolledBackError, text, outcome.error, "transaction") from None
+                raise
+        if is_committed and self.held.accepts_after_commit:
+            self._driver.call(self.held.accept_committed, deliveries)
+            self._driver.flush_soon()
+        return is_committed
+
+    async def _wait_for_late_outcome(self, error: JMSError, on_late: Callable[[JMSError], bool]) -> object:
+        """Return the outcome of a commit that has timed out, if a close must not end the doubt. Otherwise None."""
+        assert self.transaction is not None
+        response = self.transaction.last_discharge
+        link = self.transaction.link
+        # Any doubt other than a timeout has a cause.
+        if response is None or not isinstance(error, TransactionInDoubtError) or error.__cause__ is not None:
+            return None
+        while self.must_stay_open and link is not None and link is self.transaction.link:
+            if response.done():
+                return response.exception() or response.result()
+            if on_late(error):
+                break
+            with suppress(OperationTimeoutError):
+                await wait_for_outcome(self.session, response, _STOP_POLL_SECONDS)
+        return None
 
     def _commit(
         self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], deadline: float
@@ -316,10 +403,15 @@ class Receiver:
             self.prefetch = 0
         return self.held.accept(deliveries)
 
+    async def roll_back(self) -> None:
+        with self._outlasting_timeout():
+            await self.session.rollback()
+
     async def replace_transaction(self) -> None:
         """Roll back a transaction that cannot commit, and wait until the session has a new transaction."""
-        await self.session.rollback()
-        await self._driver.run(self._core.session.wait_for_transaction())
+        await self.roll_back()
+        with self._outlasting_timeout():
+            await self._driver.run(self._core.session.wait_for_transaction())
 
     async def acknowledge(self, jobs: Sequence[Job]) -> bool:
         """Acknowledge messages outside a transaction. Return False if they have gone back to the broker."""
@@ -343,7 +435,7 @@ class DistributedReceiver(Receiver):
     """One unit's use of a distributor. ``prefetch`` is this unit's part of the distributor's prefetch."""
 
     def __init__(self, owner: Receiver, distributor: Distributor) -> None:
-        super().__init__(owner.session, owner.consumer, owner.held, owner.returned)
+        super().__init__(owner.session, owner.consumer, owner.held, owner.returned, owner.source)
         self._arrival: Future[Delivery | None] | None = None
         self._distributor = distributor
 
@@ -435,13 +527,6 @@ class DistributedReceiver(Receiver):
             await self._driver.run(self._distributor.release_early())
             self._driver.flush()
 
-    async def forget_taken_back(self, deliveries: Sequence[Delivery]) -> None:
-        """Forget messages that the broker has taken back, and release the unread and waiting messages.
-
-        Those would otherwise be handled before the redeliveries, out of order.
-        """
-        await self._make_unread(deliveries, self._release_unread())
-
     async def close(self, unfinished: Sequence[Delivery]) -> bool:
         """Leave the distributor. The last unit to leave closes the consumer, and releases what all units have left."""
         is_last = self._driver.call(self._distributor.leave, unfinished)
@@ -450,3 +535,19 @@ class DistributedReceiver(Receiver):
 
     async def _close_consumer(self) -> bool:
         return await super().close(self._driver.call(self._distributor.take_unfinished))
+
+
+def _reads_exchange(consumer: ClientConsumer) -> bool:
+    """Return whether a destination that is named like a queue gives each of its consumers a subscription."""
+    if consumer.destination.is_topic or consumer.redelivery.reads_stream:
+        return False
+    granted = None if consumer.link is None else consumer.link.remote_source
+    gets_copies = getattr(granted, "distribution_mode", None) == "copy"  # AMQP 1.0 Part 3, 3.5.2
+    return gets_copies or consumer.address.startswith(consumer.session.connection.vendor.exchange_prefixes)
+
+
+def _reads_plain_topic(consumer: ClientConsumer, source: Source) -> bool:
+    if source.is_fully_qualified:
+        return consumer.session.connection.profile.name != "artemis"
+    # A composite destination of Classic can include a queue.
+    return source.is_private and "queue://" not in consumer.address

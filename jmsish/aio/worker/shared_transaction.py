@@ -41,7 +41,7 @@ from jmsish.app.job import Job
 from jmsish.app.routing import Dispatcher
 from jmsish.client.errors import error_for_outcome
 from jmsish.engine.delivery import Delivery
-from jmsish.errors import JMSError, OperationTimeoutError, TransactionRolledBackError
+from jmsish.errors import JMSError, OperationTimeoutError, TransactionInDoubtError, TransactionRolledBackError
 
 _MAX_PRODUCERS = 1024
 
@@ -183,7 +183,7 @@ class SharedTransaction:
                 return await self._end_transaction(batch, [outcome for _, _, outcome in pending], confirm_seconds)
         if await self._confirm(pending, confirm_seconds, failures) and not failures:
             return await self._end_transaction(batch, (), 0)
-        await self._receiver.session.rollback()
+        await self._receiver.roll_back()
         # A failure counts against a job only if the job was alone, so the failed jobs of a larger batch are repeated
         # singly. Without any failure, a refused send has been dropped as unwanted, and the batch is repeated without
         # it.
@@ -282,21 +282,24 @@ class SharedTransaction:
         taken: list[HandOver] = []  # the tickets whose messages the broker takes back at a failed commit
         refusal: JMSError | None
         answered = self.answered = Event()
+        deliveries = [ticket.job.delivery for ticket in batch]
         try:
-            if await receiver.commit([ticket.job.delivery for ticket in batch], False, sends, confirm_seconds):
+            if await receiver.commit(deliveries, False, sends, confirm_seconds, lambda _: self.queue.is_stopping):
                 answered.set()
                 return await self._on_commit(batch)
             # No commit was sent: the messages are gone, or the transaction had already failed.
             refusal = self._controller.loss or self._controller.rollback_reason
             await receiver.replace_transaction()
-        except TransactionRolledBackError as error:
-            refusal = error
+        except (TransactionRolledBackError, TransactionInDoubtError) as error:
+            refusal = error if isinstance(error, TransactionRolledBackError) else None
+            if refusal is None and (self.queue.is_stopping or not receiver.must_stay_open):
+                raise
             taken = [ticket for ticket in batch if not receiver.held.holds(ticket.job.delivery)]
             if taken and error.__cause__ is not None and not receiver.held.has_link(taken[0].job.delivery):
                 # The transaction was lost with the connection, and not refused, so no message is to blame.
                 raise
             for ticket in taken:
-                ticket.job.record_refused_commit(error if len(batch) == 1 else None)
+                ticket.job.record_refused_commit(refusal if len(batch) == 1 else None)
             if taken:
                 receiver.returned.on_loss()
         finally:
@@ -305,7 +308,7 @@ class SharedTransaction:
         # alone. The bundled broker leaves the messages held, so halving the batch finds the cause without any new call.
         if taken:
             self.queue.bisect([ticket for ticket in batch if ticket not in taken])
-            await receiver.forget_taken_back([ticket.job.delivery for ticket in taken])
+            await receiver.put_back([ticket.job.delivery for ticket in taken])
             self._release(taken)
         elif len(batch) == 1 and refusal is not None:
             self._blame(batch[0], refusal)

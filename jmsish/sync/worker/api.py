@@ -24,6 +24,8 @@ from jmsish.app.routing import (
     Source,
     create_dispatchers,
     find_competitors,
+    find_stranded_retries,
+    find_unawaited_inboxes,
     find_wildcard_types,
 )
 from jmsish.app.settings import ConnectionSettings, ConnectKeywords
@@ -276,18 +278,7 @@ class Worker(Listeners):
         dispatchers = self._create_dispatchers()
         if not dispatchers:
             raise IllegalStateError("the worker has no listeners: register one with @worker.listener(destination)")
-        for listeners in find_competitors(dispatchers):
-            _log.warning(
-                "%s compete for the messages of %s, so each gets only some: give them a type= or a selector=",
-                " and ".join(listener.name for listener in listeners),
-                listeners[0].settings.source.destination,
-            )
-        for listener in find_wildcard_types(dispatchers):
-            _log.warning(
-                "%s has type=%r, which is no wildcard and matches only itself: register the handler for each type",
-                listener.name,
-                listener.settings.type,
-            )
+        _warn_of_likely_mistakes(dispatchers)
         telemetry = resolve_telemetry(self._settings.target.options.tracing)
         if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
             telemetry.on_worker(self)
@@ -324,3 +315,30 @@ def _check_settings(settings: ConnectionSettings) -> ConnectionSettings:
     if any(broker.options.stream_threshold for broker in settings.target.alternatives):
         raise ValueError("a Worker cannot use stream_threshold, because a streamed body cannot be retried")
     return settings
+
+
+def _warn_of_likely_mistakes(dispatchers: list[Dispatcher]) -> None:
+    for listeners in find_competitors(dispatchers):
+        _log.warning(
+            "%s compete for the messages of %s, so each gets only some: give them a type= or a selector=",
+            " and ".join(listener.name for listener in listeners),
+            listeners[0].settings.source.destination,
+        )
+    for listener in find_wildcard_types(dispatchers):
+        _log.warning(
+            "%s has type=%r, which is no wildcard and matches only itself: register the handler for each type",
+            listener.name,
+            listener.settings.type,
+        )
+    for listener in find_stranded_retries(dispatchers):
+        _log.warning(
+            "%s selects by JMSXUserID, which the copies of retry='requeue' do not keep, so a failed message can stay "
+            "in its queue unhandled: use retry='hold', or select by a property",
+            listener.name,
+        )
+    for listener in find_unawaited_inboxes(dispatchers):
+        _log.warning(
+            "%s is a plain function, but its inbox has an AsyncEngine. A statement that is not awaited never runs, "
+            "although the message counts as handled: define the handler with async def, and await its statements",
+            listener.name,
+        )

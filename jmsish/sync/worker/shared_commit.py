@@ -95,6 +95,10 @@ class SharedCommitter(Committer):
         ticket.is_awaited = careful or job.history is not FIRST_DELIVERY
         return True
 
+    def start_over(self) -> None:
+        self._ticket = None
+        self._is_abandoned = False
+
     def commit(self, requests_next: bool) -> Exception | None:
         ticket, self._ticket = self._ticket, None
         if ticket is None:  # the attempt has failed before ``send``, or there was no attempt

@@ -129,7 +129,7 @@ class Unit:
         self.started = Event()
         """Set once the first attempt to subscribe has succeeded or failed."""
         self.is_surplus = False
-        """Whether the unit has ended because the broker's limit on sessions leaves none for it."""
+        """Whether the unit has ended because it cannot have a session and a consumer of its own."""
         self.close_timed_out = False
         self._services = services
         self._is_stopping = services.stopping.is_set
@@ -147,6 +147,7 @@ class Unit:
         self._adds_retry_unit = subscriber.reads_retries and index + 1 < dispatcher.flow.concurrency
         self._has_subscribed = False
         self._has_lost_consumer = False
+        self._recovery_delay = _MIN_RECOVERY_DELAY
         self.is_receiving = False
         # Whether the last ``check_starved`` has already seen the present receive.
         self._was_receiving = False
@@ -531,6 +532,7 @@ class Unit:
     def _notify(self, job: Job) -> None:
         """Call the observers. An observer's exception is only logged, because the message is already committed."""
         context = job.context or job.create_context()
+        context._narrow_to_message()
         context.close()
         for observer in self._services.observers:
             try:
@@ -585,7 +587,6 @@ class Unit:
     def run(self) -> None:
         """Process messages until the worker stops."""
         self._runner = HandlerRunner([each.pipeline for each in self._dispatcher.listeners.values()], self.name)
-        delay = _MIN_RECOVERY_DELAY
         with closing(self._runner):
             while not self._is_stopping():
                 try:
@@ -601,12 +602,17 @@ class Unit:
                         raise
                     if self._is_stopping():
                         break
-                    is_first = not self.reporter.problem
-                    delay = _MIN_RECOVERY_DELAY if is_first else min(2 * delay, _MAX_RECOVERY_DELAY)
-                    self.reporter.on_consumer_error(error, self._state.loss_count if self._has_lost_consumer else None)
-                    self.started.set()
-                    self._services.stopping.wait(self._services.clock.to_reconnect_delay(delay, is_first))
+                    self._wait_after(error)
         self.reporter.resume()
+
+    def _wait_after(self, error: JMSError) -> None:
+        """Report a failure of the consumer or its session, and wait longer for each failure in a row."""
+        is_first = not self.reporter.problem
+        delay = _MIN_RECOVERY_DELAY if is_first else min(2 * self._recovery_delay, _MAX_RECOVERY_DELAY)
+        self._recovery_delay = delay
+        self.reporter.on_consumer_error(error, self._state.loss_count if self._has_lost_consumer else None)
+        self.started.set()
+        self._services.stopping.wait(self._services.clock.to_reconnect_delay(delay, is_first))
 
     def _wait_for_oversized_message(self) -> None:
         """Delay the next subscription after a message above ``max_message_size`` has ended a consumer."""
@@ -621,7 +627,7 @@ class Unit:
         self._has_lost_consumer = False
         subscribed_at = self._now()
         client = Client(services.connection.get())
-        receiver = self._receiver = self.subscriber.open(client, services.has_session(self, client))
+        receiver = self._receiver = self.subscriber.open(client, self.index, services.has_session(self, client))
         transacted = self.subscriber.transacted
         timeout = client.options.send_timeout or services.timeout
         parts = client, receiver, self._state, services.sender, services.stopping, timeout, self._on_blocked
@@ -640,15 +646,16 @@ class Unit:
         try:
             self._prepare(client)
             while not self._is_stopping():
-                self._process_next()
+                try:
+                    self._process_next()
+                except (Abandoned, JMSError) as error:
+                    self._start_over(error)
             self._process_last()
         finally:
             self._has_lost_consumer = receiver.consumer.is_closed
             has_oversized_message = receiver.has_oversized_message
             self._check_for_oversized_send()
-            self._state.permits.end_call(self, self._now())
-            self._isolation.leave(self, self._now())
-            self._committer.abandon_sends()
+            self._end_work()
             unfinished = [job for job in self._jobs if not job.is_committed]
             self._jobs = []
             for job in unfinished:
@@ -658,10 +665,38 @@ class Unit:
             if has_oversized_message and not self._is_stopping():
                 self._on_oversized_message(client, subscribed_at)
 
+    def _end_work(self) -> None:
+        """Give up the permit, the turn and the started sends, because the messages in hand are about to go back."""
+        self._state.permits.end_call(self, self._now())
+        self._isolation.leave(self, self._now())
+        self._committer.abandon_sends()
+
+    def _start_over(self, error: Exception) -> None:
+        """Have the messages in hand come again without a close, which can delete the backlog. Otherwise raise."""
+        receiver = self._receiver
+        while not self._is_stopping() and receiver.stays_open_after(error):
+            self._end_work()
+            try:
+                self._committer.start_over()
+            except JMSError as failure:
+                error = failure
+                self._wait_after(failure)
+                continue
+            unfinished = [job.delivery for job in self._jobs if not job.is_committed]
+            self._jobs.clear()
+            if unfinished:
+                receiver.returned.on_loss()
+                receiver.put_back(unfinished)
+            if isinstance(error, JMSError):
+                self._wait_after(error)
+            self.reporter.resume()
+            return
+        raise error
+
     def _on_oversized_message(self, client: Client, subscribed_at: float) -> None:
         """Delay the next subscription, if it would only bring a message that cannot be read nearer to its deletion."""
         # Any other subscription has ended together with the message, and would miss what is published during a wait.
-        if not self.subscriber.source.outlasts_consumer or self._receiver.dead_letters_soon():
+        if self._receiver.has_transient_source or self._receiver.dead_letters_soon():
             return
         if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, self._now())) is not None:
             self.reporter.on_oversized_message(client.options.max_message_size, seconds)
@@ -680,7 +715,7 @@ class Unit:
         subscriber = self.subscriber
         if not self._has_subscribed:
             self._prepare_targets(client)
-        if self.index == 0 and not subscriber.reads_retries:
+        if self.index == (subscriber.sole_unit or 0) and not subscriber.reads_retries:
             self.reporter.on_listening()
             if not self._has_subscribed:
                 self._services.check_retry_queue(subscriber, client)

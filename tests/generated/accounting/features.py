@@ -51,6 +51,7 @@ FEATURES = {
         "slow_suspects",
         "presettled",
         "purge",
+        "refused_commits",
     ),
     "held_claim": (False, True),
     "back_pressure": (None, "slow_stop", "paused_message", "freeze"),
@@ -58,7 +59,7 @@ FEATURES = {
 
 _NOT_FOR_LISTS = {
     **{name: FEATURES[name][1:] for name in ("typed", "output", "batch_size", "concurrency", "prefetch")},
-    "incident": ["session_limit"],  # it needs several units and a reply
+    "incident": ["session_limit", "refused_commits"],  # they need a reply, or sends in the broker's transaction
     "back_pressure": FEATURES["back_pressure"][1:],  # a list sends through the outbox, so only the relay meets it
 }
 

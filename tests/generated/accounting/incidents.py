@@ -197,6 +197,35 @@ class Incident(Site):
             wait_for(lambda: not jms.queue_info(self.source).available)
         assert 0 < purged < 60 and Counter(outputs) == Counter(set(self._calls))
 
+    def refused_commits(self):
+        """A source that ends with its consumer keeps its backlog and its order while commits are refused."""
+        self._refuse_commits("activemq", "topic://events", concurrency=1)
+        self._refuse_commits("artemis", "topic://events", subscription="billing", shared=True)
+        self._refuse_commits("broker-j", "amq.topic/events")
+
+    def _refuse_commits(self, profile, source, **options):
+        bodies = [str(number) for number in range(12)]
+        with jmsish.EmbeddedBroker(profile=profile) as broker, _record_log() as records:
+            broker.declare_queue("out", max_messages=5)
+            worker = self._api.Worker(broker.url)
+
+            # Each send alone finds room, so only the commit fails.
+            @worker.listener(source, backoff=0.05, **self._flow | options)
+            def forward_twice(body: str, context):
+                if body == "4" and context.attempt == 1:
+                    raise KeyError(body)
+                context.send("out", body)
+                context.send("out", body)
+
+            with worker, jmsish.JMSTemplate(broker.url) as jms:
+                for body in bodies:
+                    jms.send(source, body, properties={"JMSXGroupID": "customer"})
+                    if body == "8":
+                        wait_for(lambda: any("rolled the transaction back" in each.getMessage() for each in records))
+                        broker.declare_queue("out", max_messages=100)
+                outputs = take_bodies(broker.url, "out", 2 * len(bodies))
+        assert outputs == sorted(2 * bodies, key=int), f"{source} on {profile} was reordered: {outputs}"
+
     def session_limit(self):
         """A worker with as many units as the connection has sessions can still reply."""
         with jmsish.EmbeddedBroker(config={"limits": {"max_sessions": 4}}) as broker:

@@ -248,3 +248,11 @@ def test_subclass_may_have_a_clock_of_its_own(worker, broker):
     worker.listener("in")(lambda message: None)
     send(broker, "a")
     run_until(worker, processed=1)
+
+
+def test_send_copies_even_empty_properties():
+    context = jmsish.ListenerContext()
+    properties = {}
+    context.send("out", "first", properties=properties)
+    properties["is_last"] = True
+    assert context.sent[0].options["properties"] == {}

@@ -352,3 +352,21 @@ class TestFail:
         service.start(lambda bodies, context: result, list_size=2)
         service.advance(0)
         assert caplog.text.count("context.fail(index, error)") == warnings
+
+
+def test_observer_sees_only_the_message_that_expires_in_a_paused_list():
+    worker = jmsish.Worker()
+    observed = []
+    worker.observer(lambda context, error: observed.append([message.body for message in context.messages]))
+
+    @worker.listener("in", list_size=3)
+    def pause(bodies: list[str]):
+        raise jmsish.DependencyDown(retry_after=60)
+
+    with Harness() as harness:
+        harness.send("in", "a", time_to_live=30)
+        harness.send("in", "b")
+        harness.send("in", "c")
+        harness.start(worker)
+        harness.advance(1, raise_errors=False)
+    assert observed == [["a"]]

@@ -18,7 +18,7 @@ import jmsish.aio
 from jmsish.contrib.sqlalchemy import Outbox
 from tests.support.app import wait_for
 from tests.support.outbox.projects import SQLAlchemyProject
-from tests.support.scenarios.outbox.inbox_scenarios import publish, read_keys, run_until
+from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 
 
 class Base(DeclarativeBase):
@@ -65,6 +65,45 @@ def handle_one(broker, inbox, work, middleware=(), **options):
 
     publish(broker, "orders", "a")
     return run_until(worker, 1)
+
+
+@pytest.mark.slow
+def test_long_reader_pauses_the_message(project, broker, create_engine):
+    inbox = Outbox(create_engine(connect_args={"timeout": 0.05})).inbox
+    worker = create_billing(project, broker, inbox=inbox, max_attempts=1)
+    publish(broker, "orders", "a")
+    with worker:
+        wait_for(lambda: worker.health.processed)
+        with project.open_transaction("BEGIN", "SELECT count(*) FROM effects"):
+            publish(broker, "orders", "b")
+            wait_for(lambda: worker.health.paused or worker.health.dead_lettered)
+        wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
+    assert project.effects == ["a", "b"]
+
+
+@pytest.mark.slow
+def test_plain_handler_under_an_async_inbox_gets_one_warning_and_still_runs(project, broker, caplog):
+    async def serve():
+        engine = create_async_engine(project.engine.url.set(drivername="sqlite+aiosqlite"))
+        worker = jmsish.aio.Worker(broker.url)
+        worker.middleware(Outbox(engine).inbox)
+
+        @worker.listener("orders")
+        def add(name: str, context):
+            context.state["db"].add(Effect(name=name))
+
+        @worker.listener("refunds")
+        async def ignore(name: str):
+            pass
+
+        async with worker:
+            await asyncio.to_thread(wait_for, lambda: worker.health.processed == 2)
+        await engine.dispose()
+
+    publish(broker, "orders", "a", "b")
+    asyncio.run(serve())
+    assert caplog.text.count("define the handler with async def") == 1
+    assert project.effects == ["a", "b"]
 
 
 def add_and_fail_once(db, attempt):

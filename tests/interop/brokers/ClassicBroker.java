@@ -1,13 +1,19 @@
 import java.io.File;
 import java.util.List;
 import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import org.apache.activemq.broker.BrokerPlugin;
+import org.apache.activemq.broker.BrokerPluginSupport;
 import org.apache.activemq.broker.BrokerService;
+import org.apache.activemq.broker.ConnectionContext;
+import org.apache.activemq.broker.ProducerBrokerExchange;
 import org.apache.activemq.broker.region.policy.PolicyEntry;
 import org.apache.activemq.broker.region.policy.PolicyMap;
 import org.apache.activemq.broker.region.policy.VMPendingQueueMessageStoragePolicy;
 import org.apache.activemq.command.ActiveMQDestination;
 import org.apache.activemq.command.ActiveMQQueue;
+import org.apache.activemq.command.Message;
+import org.apache.activemq.command.TransactionId;
 import org.apache.activemq.security.AuthorizationPlugin;
 import org.apache.activemq.security.DefaultAuthorizationMap;
 import org.apache.activemq.security.SimpleAuthenticationPlugin;
@@ -40,6 +46,30 @@ public class ClassicBroker {
         @Override
         public Set<Object> getReadACLs(ActiveMQDestination destination) {
             return null;
+        }
+    }
+
+    /** Fails the first commit of a send to each "refusing." queue, as a failure of the store would. */
+    static class Refusals extends BrokerPluginSupport {
+        private final Set<String> seen = ConcurrentHashMap.newKeySet();
+        private final Set<TransactionId> doomed = ConcurrentHashMap.newKeySet();
+
+        @Override
+        public void send(ProducerBrokerExchange exchange, Message message) throws Exception {
+            String name = message.getDestination().getPhysicalName();
+            if (message.isInTransaction() && name.startsWith("refusing.") && seen.add(name)) {
+                doomed.add(message.getTransactionId());
+            }
+            super.send(exchange, message);
+        }
+
+        @Override
+        public void commitTransaction(ConnectionContext context, TransactionId id, boolean onePhase) throws Exception {
+            if (doomed.remove(id)) {
+                rollbackTransaction(context, id);
+                throw new IllegalStateException("the commit is refused");
+            }
+            super.commitTransaction(context, id, onePhase);
         }
     }
 
@@ -89,6 +119,6 @@ public class ClassicBroker {
 
         SimpleAuthenticationPlugin authentication = new SimpleAuthenticationPlugin(List.of());
         authentication.setAnonymousAccessAllowed(true);
-        broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(new Permissions())});
+        broker.setPlugins(new BrokerPlugin[] {authentication, new AuthorizationPlugin(new Permissions()), new Refusals()});
     }
 }

@@ -40,6 +40,9 @@ _ADDRESS_SETTINGS = f"""<address-settings>
   <default-non-destructive>true</default-non-destructive>
   <default-last-value-key>key</default-last-value-key>
 </address-setting>
+<address-setting match="purged.#">
+  <default-purge-on-no-consumers>true</default-purge-on-no-consumers>
+</address-setting>
 <address-setting match="missing.#">
   <auto-create-queues>false</auto-create-queues>
   <auto-create-addresses>false</auto-create-addresses>
