@@ -11,7 +11,7 @@ from typing import Any
 
 from jmsish.destination import Destination, parse_destination
 from jmsish.message import Message
-from jmsish.message.fields import EXCHANGE, ORIGINAL_ROUTE
+from jmsish.message.fields import EXCHANGE, ORIGINAL_ROUTE, TO
 from jmsish.message.headers import to_string
 from jmsish.types import Long
 
@@ -34,7 +34,29 @@ RETRY_QUEUE = RETRY_PREFIX + "queue"
 
 def is_replayed(message: Message, source: Destination | None) -> bool:
     """Return whether a message was dead-lettered at this source, and then moved back."""
-    return bool(message._properties.get(ORIGINAL_DESTINATION) == str(source))
+    origin = message._properties.get(ORIGINAL_DESTINATION)
+    if origin == str(source):
+        return True
+    if not isinstance(origin, str) or not has_brokers_record(message._properties):
+        return False
+    # A broker records its own name for a queue, which may have a prefix or belong to a subscription. Whoever receives a
+    # message that was sent straight to that queue is reading it.
+    name = origin.partition("://")[2]
+    destination = message.jms_destination
+    if destination is not None and destination.name == name:
+        return True
+    return message._source is not None and bool(message._source.property(TO) == name)
+
+
+def has_brokers_record(properties: Mapping[str, Any]) -> bool:
+    """Return whether the record is the one that ``jmsish move`` makes for a broker's dead letter, without attempts."""
+    return ERROR in properties and ATTEMPTS not in properties
+
+
+def adopt_brokers_record(message: Message, source: Destination) -> None:
+    """Put the listener's name for its source into a replayed message, so that a delayed copy is still recognised."""
+    if has_brokers_record(message._properties) and is_replayed(message, source):
+        message._properties = {**message._properties, ORIGINAL_DESTINATION: str(source)}
 
 
 def is_retry(message: Message, retry_queue: Destination | None) -> bool:

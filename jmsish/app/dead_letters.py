@@ -98,7 +98,7 @@ def create_dead_letter(message: Message, listener: Listener, decision: Decision,
     record[bookkeeping.ORIGINAL_MESSAGE_ID] = bookkeeping.read_original_id(message, source.destination)
     record[bookkeeping.ORIGINAL_TOPIC] = _name_topic(message)
     record |= bookkeeping.record_route(message.annotations)
-    if source.destination.is_topic:
+    if source.destination.is_topic or listener.reads_exchange:
         record[bookkeeping.ORIGINAL_SUBSCRIPTION] = source.subscription or ""
         record[bookkeeping.ORIGINAL_CLIENT_ID] = source.subscription and listener.facts.client_id
     letter.properties.update({name: value for name, value in record.items() if value is not None})
@@ -115,8 +115,8 @@ def create_retry(
 ) -> OutgoingMessage:
     """Return a copy that is due ``delay`` seconds after ``now``, which is in milliseconds since the epoch.
 
-    The copy keeps every header that a selector can test, because it must match the listener's selector again. With a
-    ``delay_queue``, the copy goes to that queue instead of having a delivery delay.
+    The copy must match the listener's selector again, so it keeps every header but the user ID, which brokers check
+    against the sender's login. With a ``delay_queue``, the copy goes to that queue instead of having a delivery delay.
     """
     retry = _copy_data(message)
     for name, value in Retry(attempts, now + int(delay * 1000) + 1, message.jms_expiration)._asdict().items():

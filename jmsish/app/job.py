@@ -9,7 +9,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Protocol
 
-from jmsish.app.bookkeeping import read_original_topic
+from jmsish.app.bookkeeping import adopt_brokers_record, read_original_topic
 from jmsish.app.context import ListenerContext, MessageList, Outcome, OutgoingMessage, current_context
 from jmsish.app.dead_letters import (
     create_dead_letter,
@@ -192,6 +192,7 @@ class Job:
             # Restore the original's expiry. ActiveMQ Classic extends a copy's expiry by its delay, if it honours the
             # delay.
             message.jms_expiration = retry.expiration
+        adopt_brokers_record(message, settings.source.destination)
         if topic := read_original_topic(message, settings.source.destination, retry_queue):
             message.jms_destination = topic
         elif retry is not None and declarer_of(self._connection) is not None:  # the copy came by a delay queue

@@ -14,6 +14,7 @@ from jmsish.message.fields import ABSOLUTE_EXPIRY_TIME, EXCHANGE, ORIGINAL_ROUTE
 from jmsish.message.headers import to_timestamp
 from jmsish.types import Array
 
+NO_REASON = "no reason was recorded"
 _ARTEMIS_MULTICAST = 0
 
 
@@ -32,27 +33,32 @@ class DeadLetter(NamedTuple):
 
 def read_dead_letter(message: jmsish.Message, queue: jmsish.Queue) -> DeadLetter | None:
     """Return the record of a message on ``queue``, or None if it has never been dead-lettered."""
-    by_worker = _read_workers_record(message.properties)
-    annotations = message.annotations
-    by_broker = (
+    by_worker = read_workers_record(message.properties)
+    by_broker = _read_brokers_record(message.annotations)
+    # A replayed message can have both records. A worker sends its copy to the queue, whereas the bundled broker
+    # leaves the destination as it was.
+    was_sent_here = message.jms_destination is not None and message.jms_destination.name == queue.name
+    if was_sent_here and not bookkeeping.has_brokers_record(message.properties):
+        return by_worker or by_broker
+    return by_broker or by_worker
+
+
+def _read_brokers_record(annotations: Mapping[Any, Any]) -> DeadLetter | None:
+    return (
         _read_bundled_brokers_record(annotations)
         or _read_artemis_record(annotations)
         or _read_rabbitmq_record(annotations)
     )
-    # A replayed message can have both records. A worker sends its copy to the queue, whereas the bundled broker
-    # leaves the destination as it was.
-    was_sent_here = message.jms_destination is not None and message.jms_destination.name == queue.name
-    return (by_worker or by_broker) if was_sent_here else (by_broker or by_worker)
 
 
-def _read_workers_record(properties: Mapping[str, Any]) -> DeadLetter | None:
+def read_workers_record(properties: Mapping[str, Any]) -> DeadLetter | None:
     source = _destination(properties, bookkeeping.ORIGINAL_DESTINATION)
     if source is None:
         return None
     topic = _destination(properties, bookkeeping.ORIGINAL_TOPIC)
     return DeadLetter(
         source,
-        _text(properties, bookkeeping.ERROR) or "no reason was recorded",
+        _text(properties, bookkeeping.ERROR) or NO_REASON,
         _text(properties, bookkeeping.ORIGINAL_SUBSCRIPTION),
         _text(properties, bookkeeping.ORIGINAL_CLIENT_ID),
         topic.name if isinstance(topic, jmsish.Topic) else None,
@@ -63,7 +69,7 @@ def _read_bundled_brokers_record(annotations: Mapping[Any, Any]) -> DeadLetter |
     name, reason, error = (_text(annotations, f"x-opt-dead-letter-{key}") for key in ("from", "reason", "error"))
     if not name:
         return None
-    return DeadLetter(jmsish.Queue(name), ": ".join(filter(None, (reason, error))) or "no reason was recorded")
+    return DeadLetter(jmsish.Queue(name), ": ".join(filter(None, (reason, error))) or NO_REASON)
 
 
 def _read_artemis_record(annotations: Mapping[Any, Any]) -> DeadLetter | None:
@@ -80,7 +86,7 @@ def _read_rabbitmq_record(annotations: Mapping[Any, Any]) -> DeadLetter | None:
     name = _text(annotations, "x-last-death-queue")
     if not name or is_delay_queue(name):  # every retry is dead-lettered once, at the end of its delay
         return None
-    return DeadLetter(jmsish.Queue(name), _text(annotations, "x-last-death-reason") or "no reason was recorded")
+    return DeadLetter(jmsish.Queue(name), _text(annotations, "x-last-death-reason") or NO_REASON)
 
 
 def read_first_route(message: jmsish.Message) -> dict[str, str]:

@@ -12,6 +12,7 @@ from jmsish._api.arguments import AbsoluteExpiry
 from jmsish.app.bookkeeping import ORIGINAL_MESSAGE_ID, ORIGINAL_TIMESTAMP
 from jmsish.cli.dead_letters import has_expired, read_first_send_time
 from jmsish.cli.errors import CommandError
+from jmsish.cli.move_replay import ReplayRecorder
 from jmsish.client.expiry import is_dead_letter
 from jmsish.client.held import HeldDeliveries
 from jmsish.codec.message.forwarding import copy_for_forwarding, read_stated_priority, set_annotation
@@ -34,9 +35,12 @@ def send_options(message: jmsish.Message) -> dict[str, Any]:
 class MoveFilter:
     """Lets each message move once, and none that its target would discard as expired."""
 
-    def __init__(self, connection: jmsish.Connection, queue: jmsish.Queue, moves_expired: bool) -> None:
+    def __init__(
+        self, connection: jmsish.Connection, queue: jmsish.Queue, target: jmsish.Destination | None, moves_expired: bool
+    ) -> None:
         self.queue = queue
         self._connection = connection
+        self._replays = ReplayRecorder(connection, queue, target)
         self._moves_expired = moves_expired
         self._move_id = secrets.token_hex(6)
         self._sent_ids: set[str] = set()
@@ -80,6 +84,7 @@ class MoveFilter:
             outgoing.properties[ORIGINAL_TIMESTAMP] = sent_at
         if has_expired(message, self._connection):
             outgoing.jms_expiration = 0
+        self._replays.prepare(message, outgoing)
         return outgoing
 
     def record_sent(self, outgoing: jmsish.Message) -> None:

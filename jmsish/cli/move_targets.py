@@ -7,6 +7,7 @@ Artemis and RabbitMQ take sends to such a queue, and they are asked whether it e
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache
 from typing import NamedTuple
 
@@ -17,6 +18,7 @@ from jmsish.cli.errors import CommandError
 from jmsish.cli.queue_lookup import QueueLookup
 from jmsish.client.vendors.rabbitmq import subscriptions as rabbitmq_subscriptions
 from jmsish.client.vendors.rabbitmq.provisioner import queues_of
+from jmsish.codec.termini import Target
 from jmsish.destination import wire_name
 
 
@@ -88,7 +90,7 @@ class MoveTargets:
 
     def _attach_origin(self, letter: DeadLetter) -> _Target:
         if not letter.source.is_topic:
-            return self._attach(letter.source, must_exist=False)
+            return self._attach_original_queue(letter)
         try:
             is_queue = self._artemis is not None and "::" in letter.source.name
             return self._attach(letter.source if is_queue else self._find_subscription(letter), must_exist=True)
@@ -99,6 +101,23 @@ class MoveTargets:
                 f"is a subscription to {letter.source}, which cannot be sent to: {error}; give TO, a queue that only "
                 f"this subscriber reads, such as {retry_queue!r} with retry='requeue' or a second listener"
             ) from error
+
+    def _attach_original_queue(self, letter: DeadLetter) -> _Target:
+        """Attach to a source that is named like a queue. An exchange would drop the letter, or broadcast it."""
+        core = self._connection._core
+        if letter.subscription != "" and not letter.source.name.startswith(core.vendor.exchange_prefixes):
+            target = self._attach(letter.source, must_exist=False)
+            # Earlier releases did not mark such a letter. The bundled broker confirms a queue as it attaches.
+            link = target.producer._core.link
+            properties = self._connection.metadata.remote_properties
+            is_bundled = properties.get("product") == "jmsish" and core.is_direct
+            granted = None if link is None else link.remote_target
+            if not is_bundled or not isinstance(granted, Target) or letter.source.capability in granted.capabilities:
+                return target
+        raise _NoWayBackError(
+            f"is a subscription to the exchange {letter.source.name!r}, which cannot be sent to: it has no name; "
+            "give TO, a queue that only this subscriber reads"
+        )
 
     def _find_subscription(self, letter: DeadLetter) -> jmsish.Destination:
         """Return the destination that reaches only the subscription that a worker's dead letter came from."""
@@ -130,7 +149,9 @@ class MoveTargets:
             address = (letter.topic if _is_wildcard(topic) else topic) or ""
             if not address:
                 raise CommandError("the message does not say which of these topics it was published to")
-            queues = self._artemis.queues_of(topic)
+            # An acceptor's multicastPrefix is no part of the address, unlike any other prefix.
+            prefixed = wire_name(letter.source, self._connection._core.prefixes)
+            queues = self._artemis.queues_of(prefixed) or self._artemis.queues_of(topic)
             return [each for queue in queues if (each := _artemis_subscription(queue, address.partition("::")[0]))]
         core = self._connection._core
         manager = queues_of(core)
@@ -148,7 +169,7 @@ class MoveTargets:
         ]
 
     def _attach(self, target: jmsish.Destination, *, must_exist: bool) -> _Target:
-        address, separator, name = target.name.partition("::")
+        _, separator, name = target.name.partition("::")
         queue = None
         if self._artemis is not None and separator:
             try:
@@ -163,9 +184,18 @@ class MoveTargets:
         with self._lookup.reporting_creation(target):
             producer = self._session.create_producer(target)
         # Attaching has created the address, which a queue with a wildcard address may have been without.
-        if self._artemis and queue and not (queue.takes_messages and self._artemis.is_bound(queue, address)):
+        if queue and not (queue.takes_messages and self._reaches(target, queue)):
             raise CommandError(f"Artemis would discard a message for {target}: the queue takes none from that address")
         return _Target(producer, queue)
+
+    def _reaches(self, target: jmsish.Destination, queue: ArtemisQueue) -> bool:
+        """Return whether the address in ``ADDRESS::QUEUE`` routes to the queue."""
+        assert self._artemis is not None
+        prefixed = wire_name(target, self._connection._core.prefixes)
+        if prefixed != target.name:
+            with suppress(NoAnswerError):  # there is no such address if the acceptor removes the prefix
+                return self._artemis.is_bound(queue, prefixed.partition("::")[0])
+        return self._artemis.is_bound(queue, target.name.partition("::")[0])
 
 
 class _NoWayBackError(Exception):

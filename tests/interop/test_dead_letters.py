@@ -52,6 +52,24 @@ def test_letter_returns_to_a_subscription_with_a_client_id(server, topic, mail):
 
 
 @artemis_only
+@pytest.mark.parametrize("suffix", ["a", "*"])
+def test_letter_returns_to_a_subscription_with_a_prefix(server, connection, topic, mail, suffix):
+    url = f"{server.url}?jms.topicPrefix=staging."
+    options = {"subscription": mail, "durable": True, "shared": True}
+    fail_in_worker(url, f"{topic}.{suffix}", f"{mail}.dead", published_to=f"{topic}.a", **options)
+    assert main(["move", url, f"{mail}.dead"]) == 0
+    assert drain(subscribe(connection, f"staging.{topic}.{suffix}", mail), 1) == ["event"]
+
+
+@artemis_only
+def test_letter_stays_if_only_the_topic_without_the_prefix_has_its_subscription(server, connection, topic, mail):
+    other = subscribe(connection, topic, mail)
+    send_letter(connection, f"{mail}.dead", topic, jmsish_original_subscription=mail)
+    assert main(["move", f"{server.url}?jms.topicPrefix=staging.", f"{mail}.dead"]) == 1
+    assert drain(other) == []
+
+
+@artemis_only
 def test_letter_returns_to_a_non_durable_subscription(server, connection, topic, mail):
     consumer = connection.create_session().create_shared_consumer(jmsish.Topic(topic), mail)
     send_letter(connection, f"{mail}.dead", topic, jmsish_original_subscription=mail)

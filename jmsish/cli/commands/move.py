@@ -55,6 +55,7 @@ and by default deletes a message at its 21st return. Queues from declare=True or
 
 A subscription's dead letter returns to that subscription alone: on the bundled broker and Artemis if you may use their
 management address, and on RabbitMQ if declare=True made it. Otherwise the command stops and names a queue for TO.
+It also asks for TO at the dead letter of a listener on a topic or an exchange without a named subscription.
 
 On RabbitMQ, --selector and a move without TO read the queue as `jmsish browse` does, with the same conditions.
 
@@ -64,7 +65,8 @@ The command says when it creates a target queue. Other brokers may create either
 Each message moves once, even if it fails again and comes back meanwhile. If a message is malformed or the target
 refuses it, the move stops with status 1 and leaves it on the queue. Headers, properties and body are kept; the message
 ID, timestamp and delivery count are reset, and the first sender's instructions to the broker are removed.
-A dead letter keeps the time of its first send in the property jmsish_original_timestamp.
+A dead letter keeps the time of its first send in the property jmsish_original_timestamp, and its first ID in
+jmsish_original_message_id. The command says so if an inbox will not recognise a broker's dead letter by that ID.
 
 A dead letter that has expired moves without its expiry time. Other expired messages stay, and the status is then 1,
 unless you add --option local_message_expiry=false.
@@ -147,7 +149,9 @@ def filtering(
 ) -> Iterator[MoveFilter]:
     """Provide the filter of one move, and report afterwards what it has left."""
     requested = parse_target(url_with_options(arguments.url, arguments.option), connection_options(arguments))
-    move_filter = MoveFilter(connection, source, moves_expired=not requested.options.local_message_expiry)
+    default_target = None if arguments.to_url is None else source
+    target = default_target if arguments.target is None else parse_destination(arguments.target)
+    move_filter = MoveFilter(connection, source, target, moves_expired=not requested.options.local_message_expiry)
     yield move_filter
     move_filter.report_expired()
 
