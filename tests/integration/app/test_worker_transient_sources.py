@@ -7,6 +7,7 @@ from urllib.parse import urlsplit
 import pytest
 
 import jmsish
+from jmsish.codec.states import RELEASED
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.relay import Relay
@@ -147,6 +148,31 @@ def test_commit_that_is_refused_late_is_repeated(frozen_worker, broker, jms):
     freeze.close()
     wait_for(lambda: "has not answered" not in (worker.health.problem or ""))
     assert take_bodies(broker.url, "out", 11) == ["full", *BODIES]
+
+
+@pytest.mark.parametrize(
+    ("profile", "options"),
+    [(None, {}), repetition("solace", SHARED | {"concurrency": 3})],
+    ids=str,
+)
+def test_message_that_the_broker_takes_back_costs_no_other(app, broker, profile, options):
+    worker = app.Worker(broker.url, profile=profile)
+    has_backlog = threading.Event()
+    calls = []
+
+    @worker.listener("topic://in", **options)
+    def forward(body: str, context):
+        has_backlog.wait(TIMEOUT)
+        calls.append(body)
+        context.send("out", body)
+        if len(calls) == 1:  # what RabbitMQ 4.3 does at its consumer timeout
+            [job] = [job for unit in worker._supervisor.units for job in unit._jobs]
+            job.delivery.remote_state = RELEASED
+
+    with worker:
+        publish(broker.url, "topic://in")
+        has_backlog.set()
+        assert take_bodies(broker.url, "out", 10) == BODIES
 
 
 def test_suspect_does_not_end_a_shared_subscription(app):
