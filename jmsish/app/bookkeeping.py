@@ -35,9 +35,12 @@ RETRY_QUEUE = RETRY_PREFIX + "queue"
 def is_replayed(message: Message, source: Destination | None) -> bool:
     """Return whether a message was dead-lettered at this source, and then moved back."""
     origin = message._properties.get(ORIGINAL_DESTINATION)
-    if origin == str(source):
+    if not isinstance(origin, str) or source is None:
+        return False
+    # Up to 0.9.0, the record had the second form, which differs if the source is named by an enum member.
+    if origin in (source._uri, str(source)):
         return True
-    if not isinstance(origin, str) or not has_brokers_record(message._properties):
+    if not has_brokers_record(message._properties):
         return False
     # A broker records its own name for a queue, which may have a prefix or belong to a subscription. Whoever receives a
     # message that was sent straight to that queue is reading it.
@@ -56,7 +59,7 @@ def has_brokers_record(properties: Mapping[str, Any]) -> bool:
 def adopt_brokers_record(message: Message, source: Destination) -> None:
     """Put the listener's name for its source into a replayed message, so that a delayed copy is still recognised."""
     if has_brokers_record(message._properties) and is_replayed(message, source):
-        message._properties = {**message._properties, ORIGINAL_DESTINATION: str(source)}
+        message._properties = {**message._properties, ORIGINAL_DESTINATION: source._uri}
 
 
 def is_retry(message: Message, retry_queue: Destination | None) -> bool:

@@ -94,12 +94,12 @@ def create_dead_letter(message: Message, listener: Listener, decision: Decision,
         record[bookkeeping.ATTEMPTS] = attempts
         # Near the size limit, this must not displace the origin, which a replay needs.
         record[bookkeeping.ORIGINAL_TIMESTAMP] = bookkeeping.read_original_timestamp(message)
-    record[ORIGINAL_DESTINATION] = str(source.destination)
+    record[ORIGINAL_DESTINATION] = source.destination._uri
     record[bookkeeping.ORIGINAL_MESSAGE_ID] = bookkeeping.read_original_id(message, source.destination)
     record[bookkeeping.ORIGINAL_TOPIC] = _name_topic(message)
     record |= bookkeeping.record_route(message.annotations)
     if source.destination.is_topic or listener.reads_exchange:
-        record[bookkeeping.ORIGINAL_SUBSCRIPTION] = source.subscription or ""
+        record[bookkeeping.ORIGINAL_SUBSCRIPTION] = listener.subscription_on_broker or ""
         record[bookkeeping.ORIGINAL_CLIENT_ID] = source.subscription and listener.facts.client_id
     letter.properties.update({name: value for name, value in record.items() if value is not None})
     return OutgoingMessage(target, letter, {"priority": read_stated_priority(message)})
@@ -154,7 +154,7 @@ def create_error_reply(request: Message, error: Exception) -> OutgoingMessage | 
 def _name_topic(message: Message) -> str | None:
     """Return the topic to which a message was published. The listener's topic may be only a pattern."""
     destination = message.jms_destination
-    return str(destination) if destination is not None and destination.is_topic else None
+    return destination._uri if destination is not None and destination.is_topic else None
 
 
 def _copy_data(message: Message) -> Message:

@@ -173,6 +173,8 @@ class Listener:
         """Whether the destination is named like a queue, but has turned out to be an exchange."""
         self.unrouted = UnroutedSends(name)
         self.settings = settings
+        self.subscription_on_broker = settings.source.subscription
+        """The name by which a replay finds the subscription; see ``name_subscription``."""
         self.policy = settings.policy
         self.pipeline = Pipeline(handler, settings.middleware)
         middleware: Iterable[object] = settings.middleware

@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from jmsish.aio.worker.client import Client, read_link_name
 from jmsish.app.routing import Listener, Source
+from jmsish.client.subscriptions import Subscription
 from jmsish.client.vendors.subscription_lookup import StoredSubscription, look_up_subscription
 from jmsish.destination import Destination, Queue
 from jmsish.errors import IllegalStateError, JMSError, UnsupportedFeatureError
@@ -25,6 +26,14 @@ _TOKEN = re.compile(r"""'(?:[^']|'')*'|"(?:[^"]|"")*"|[\w$.]+|\S""")
 
 class BacklogAtRisk(IllegalStateError):
     """Subscribing would discard messages."""
+
+
+def name_subscription(client: Client, source: Source) -> str | None:
+    """Return a subscription's name on the broker. A link's name may hold an enum member's name instead of its value."""
+    if not source.subscription or client.declares:
+        return source.subscription
+    subscription = Subscription(source.subscription, durable=source.durable, shared=source.shared)
+    return client.core.subscriptions.link_name(subscription, 1).partition("|")[0]
 
 
 async def protect_backlog(client: Client, source: Source) -> str | None:

@@ -37,7 +37,7 @@ from jmsish.aio.worker.receiver import Abandoned, Receiver
 from jmsish.aio.worker.sender import NonTransactedSender
 from jmsish.aio.worker.shared_commit import SharedCommitReceiver, SharedCommitter
 from jmsish.aio.worker.subscriber import Subscriber, SurplusUnit, TooFewSessions
-from jmsish.aio.worker.subscription import BacklogAtRisk
+from jmsish.aio.worker.subscription import BacklogAtRisk, name_subscription
 from jmsish.app.batching import BatchSizer
 from jmsish.app.clock import Clock, Idle
 from jmsish.app.context import ListenerContext
@@ -745,6 +745,7 @@ class Unit:
                     await self._committer.check_requeue(queue, delays)
                 # Declare the dead-letter queues in advance, because RabbitMQ can lose a queue in its first second.
                 for listener in listeners:
+                    listener.subscription_on_broker = name_subscription(client, listener.settings.source)
                     await self._declare_dead_letter_queue(listener, client)
                 # Users of Service Bus may expect its built-in dead-letter queue to be used, so warn if ours is missing.
                 if self._receiver.held.has_locks:

@@ -59,7 +59,7 @@ from jmsish.sync.worker.receiver import Abandoned, Receiver
 from jmsish.sync.worker.sender import NonTransactedSender
 from jmsish.sync.worker.shared_commit import SharedCommitReceiver, SharedCommitter
 from jmsish.sync.worker.subscriber import Subscriber, SurplusUnit, TooFewSessions
-from jmsish.sync.worker.subscription import BacklogAtRisk
+from jmsish.sync.worker.subscription import BacklogAtRisk, name_subscription
 
 _MIN_RECOVERY_DELAY = 0.1
 _MAX_RECOVERY_DELAY = 5.0
@@ -746,6 +746,7 @@ class Unit:
                     self._committer.check_requeue(queue, delays)
                 # Declare the dead-letter queues in advance, because RabbitMQ can lose a queue in its first second.
                 for listener in listeners:
+                    listener.subscription_on_broker = name_subscription(client, listener.settings.source)
                     self._declare_dead_letter_queue(listener, client)
                 # Users of Service Bus may expect its built-in dead-letter queue to be used, so warn if ours is missing.
                 if self._receiver.held.has_locks:
