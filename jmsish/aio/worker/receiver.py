@@ -347,7 +347,7 @@ class Receiver:
                 # The end of the loop must cancel this like the rest of the unit.  # asyncio only
                 is_committed = await self._driver.run(steps, cancellable=True, delegates=delegates)
             elif sends:  # a traced commit goes through the public API, so the caller must wait for the outcomes
-                raise Unconfirmed
+                is_committed = None
             elif is_committed := self._driver.call(self._accept, deliveries, requests_next):
                 await self.session.commit()  # the public method adds the span
         except JMSError as error:
@@ -359,6 +359,8 @@ class Receiver:
                     text = "the broker rolled the transaction back"
                     raise typed_error(TransactionRolledBackError, text, outcome.error, "transaction") from None
                 raise
+        if is_committed is None:
+            raise Unconfirmed
         if is_committed and self.held.accepts_after_commit:
             self._driver.call(self.held.accept_committed, deliveries)
             self._driver.flush_soon()
@@ -368,30 +370,29 @@ class Receiver:
         """Return the outcome of a commit that has timed out, if a close must not end the doubt. Otherwise None."""
         assert self.transaction is not None
         response = self.transaction.last_discharge
-        link = self.transaction.link
         # Any doubt other than a timeout has a cause.
         if response is None or not isinstance(error, TransactionInDoubtError) or error.__cause__ is not None:
             return None
-        while self.must_stay_open and link is not None and link is self.transaction.link:
+        while self.must_stay_open:
             if response.done():
                 return response.exception() or response.result()
             if on_late(error):
                 break
-            with suppress(OperationTimeoutError):
+            with suppress(JMSError):
                 await wait_for_outcome(self.session, response, _STOP_POLL_SECONDS)
         return None
 
     def _commit(
         self, deliveries: Sequence[Delivery], requests_next: bool, sends: Sequence[Future[Any]], deadline: float
-    ) -> Procedure[bool]:
-        """Wait for the sends, accept the messages and commit, as one procedure of the driver."""
+    ) -> Procedure[bool | None]:
+        """Wait for the sends, accept the messages and commit, in one procedure. Return None at an unconfirmed send."""
         for send in reversed(sends):  # the last send is usually confirmed last, so only its outcome needs a wait
             try:
                 outcome = send.result() if send.done() else (yield send, deadline)
             except JMSError:
-                raise Unconfirmed from None
+                return None
             if error_for_outcome(outcome) is not None:
-                raise Unconfirmed
+                return None
         if is_accepted := self._accept(deliveries, requests_next):
             yield from self._core.session.commit()
         return is_accepted

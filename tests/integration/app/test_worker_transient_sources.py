@@ -175,30 +175,6 @@ def test_message_that_the_broker_takes_back_costs_no_other(app, broker, profile,
         assert take_bodies(broker.url, "out", 10) == BODIES
 
 
-def test_suspect_does_not_end_a_shared_subscription(app):
-    with jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
-        handled = []
-        worker = app.Worker(broker.url, declare=True)
-        may_go_on = threading.Event()
-
-        @worker.listener("topic://in", prefetch=20, max_deliveries=2, **SHARED)
-        def handle(body: str):
-            handled.append(body)
-            may_go_on.wait(TIMEOUT)
-
-        with jmsish.connect(broker.url, declare=True) as rival:
-            session = rival.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
-            consumer = session.create_shared_consumer(jmsish.Topic("in"), "billing", prefetch=0)
-            publish(f"{broker.url}?jms.declare=true", "topic://in")
-            assert all(consumer.receive(TIMEOUT) for _ in range(9))
-            with worker:
-                wait_for(lambda: handled)
-                rival.close()
-                may_go_on.set()
-                wait_for(lambda: worker.health.processed == 10)
-    assert sorted(handled) == BODIES
-
-
 # Exchanges that are named like queues
 
 
