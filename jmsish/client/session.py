@@ -834,6 +834,8 @@ class ClientSession:
             self._fail_sends(wrap_error(ConnectionLostError, str(error), error, "session"))
             raise
         finally:
+            if self.controller is not None:
+                self.controller.close_nowait()
             self.send_end()
             self._end_links()
             if self.engine_session.engine.output_closed:
@@ -886,8 +888,6 @@ class ClientSession:
         finally:
             unacknowledged = self.deliveries.take_unacknowledged()
             if self.failure is None:
-                if self.controller is not None:
-                    self.controller.close_nowait()
                 self.deliveries.return_to_broker(consumers, unacknowledged)
                 # After a detach, Artemis requeues before it responds to the end. Without one, it does so later.
                 for consumer in consumers:
