@@ -64,7 +64,7 @@ class ArtemisManagement:
     def _ask(self, question: Callable[[ArtemisAdmin], Procedure[T]]) -> T:
         def ask(admin: QueueAdmin) -> Procedure[T]:
             if not isinstance(admin, ArtemisAdmin):  # a failover has reached another product
-                raise NoAnswerError("the broker is not Artemis")
+                raise jmsish.JMSError("the broker is not Artemis")
             return question(admin)
 
         core = self._connection._core
