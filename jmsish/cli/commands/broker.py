@@ -15,6 +15,7 @@ from jmsish.cli.http import add_http_argument, serve_http
 from jmsish.cli.output import log_to_stderr, print_error
 from jmsish.cli.parsing import OneLineParser, port
 from jmsish.cli.signals import handle_signals
+from jmsish.drivers.piped_files import is_pipe
 from jmsish.drivers.server.accept import raise_descriptor_limit
 from jmsish.embedded.memory_limit import conserve_address_space
 from jmsish.embedded.paths import resolve_path
@@ -105,6 +106,8 @@ def run(arguments: argparse.Namespace) -> int:
             engine=arguments.engine,
         )
     config = broker._core.config
+    if arguments.config and is_pipe(arguments.config) and not broker._config:
+        print_error(f"the pipe {arguments.config} held no settings, so no login is needed; did its command fail?")
 
     def bind() -> None:
         if not config.listeners or arguments.host is not None or arguments.port is not None:

@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 import jmsish
+from jmsish.cli.main import main
 from jmsish.drivers.piped_files import read_file
 from tests.support.cli.commands import bodies
 from tests.support.platforms import WINDOWS, PythonProcess
@@ -81,6 +82,12 @@ def test_broker_has_the_users_and_the_store_of_its_configuration(pipe, tmp_path)
             jmsish.connect(url)
         jmsish.connect(url, **ALICE).close()
     assert (tmp_path / "data").is_dir()
+
+
+def test_broker_warns_of_an_empty_pipe(pipe, broker, capfd):
+    # The port is taken, which ends the command.
+    main(["broker", "--config", pipe(""), f"--port={broker.listen().port}"])
+    assert "held no settings" in capfd.readouterr().err
 
 
 def test_check_resolves_paths_against_the_current_directory(pipe, run, tmp_path, monkeypatch):
