@@ -32,3 +32,18 @@ def test_asyncio_blocks():
     with jmsish.EmbeddedBroker() as broker:
         asyncio.run(fail(broker.url))
         assert broker.queue("q").depth == 0
+
+
+def test_block_decorates_a_function():
+    async def call_twice(url):
+        async with jmsish.aio.JMSTemplate(url) as jms:
+            decorated = jms.transaction()(asyncio.sleep)
+            return [await decorated(0, each) for each in "ab"]
+
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
+        session = connection.create_session(transacted=True)
+        send = session.transaction()(session.create_producer("q").send)
+        send("a")
+        send("b")
+        assert broker.queue("q").depth == 2
+        assert asyncio.run(call_twice(broker.url)) == ["a", "b"]
