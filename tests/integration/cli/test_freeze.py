@@ -172,7 +172,7 @@ def test_freeze_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -
 
 @pytest.mark.slow
 @pytest.mark.skipif(WINDOWS, reason="Ctrl-C needs a console")
-@pytest.mark.parametrize("is_impatient", [False, True])
+@pytest.mark.parametrize("is_impatient", [False, pytest.param(True, marks=pytest.mark.repetition)])
 def test_interrupted_command_cleans_up_until_the_next_interrupt(broker, url, switch, is_impatient) -> None:
     job = "import time\ntry: print('began', flush=True); time.sleep(60)\nexcept KeyboardInterrupt: print(input())"
     command = ["-m", "jmsish", "freeze", *LONG_HOLD, url, "orders", "--rebind", switch, *python(job)]

@@ -21,7 +21,7 @@ USERS = '[alice]\npassword = "secret"\n'
 ALICE = {"username": "alice", "password": "secret"}
 
 
-@pytest.fixture(params=["descriptor", "stdin"])
+@pytest.fixture(params=["descriptor", pytest.param("stdin", marks=pytest.mark.repetition)])
 def pipe(request):
     """Return a function that puts a text into a pipe, and returns its path."""
     with ExitStack() as stack:

@@ -29,6 +29,7 @@ def test_second_telemetry_of_a_provider_keeps_the_metrics(recorder):
         assert len(recorder.points("jmsish.client.prefetched.messages")) == 1
 
 
+@pytest.mark.repetition
 def test_global_provider_may_be_set_between_two_calls():
     program = """
 import jmsish, jmsish.otel
