@@ -96,7 +96,7 @@ class ParkedDelivery(Waiter):
         except Exception:
             # Report the error to the sender, not to the client that ended the freeze.
             _log.exception("internal error while routing a message that waited for a frozen exchange")
-            self.leave()
+            self._give_up("a message of the transaction met an internal broker error")
             link.detach(AmqpError("amqp:internal-error", "internal broker error; see the broker's log"))
 
     def leave(self) -> None:
@@ -129,8 +129,14 @@ class ParkedDelivery(Waiter):
 
     def stop(self) -> None:
         """Release the message to its sender because the broker is stopping."""
-        self.leave()
+        self._give_up("the broker stopped while a message of the transaction waited for a frozen exchange")
         self.link.release_parked(self)
+
+    def _give_up(self, reason: str) -> None:
+        # Leaving resumes a waiting commit, which must not succeed without this message.
+        if self.transaction is not None:
+            self.transaction.fail(ROLLBACK, reason)
+        self.leave()
 
 
 CREDIT: Final = 1000
