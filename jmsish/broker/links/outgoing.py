@@ -327,6 +327,9 @@ class OutgoingLink(Consumer):
         # A link that was stolen (replaced by an attach with the same name) was ended by the engine, not closed by its
         # receiver, so its subscription stays.
         unsubscribes = closed and self.link.error is None and not self.by_name
+        if self.ended and self.subscription is not None and self.subscription.durable:
+            # The broker closed the link first, and the receiver must answer with a close too (AMQP 2.6.6).
+            unsubscribes = False
         error = self.subscription.close_error() if unsubscribes and self.subscription is not None else None
         self.leave_queue()
         self.link.detach(closed=closed, error=error)
