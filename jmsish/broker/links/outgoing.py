@@ -131,7 +131,9 @@ class OutgoingLink(Consumer):
 
     def is_output_blocked(self) -> bool:
         link = self.link
-        return link.credit > 0 and (self.connection.output_space <= 0 or link.session.blocks(link))
+        if link.credit <= 0 or self.is_full:
+            return False
+        return self.connection.output_space <= 0 or link.session.blocks(link)
 
     @property
     def is_full(self) -> bool:

@@ -403,4 +403,8 @@ def _answer_drains(queue: Queue) -> None:
 def _has_more(queue: Queue, consumer: Consumer) -> bool:
     if consumer.is_browser:
         return first_after(queue, consumer.next_position) is not None
+    assert queue.rotation is not None
+    if queue.handover_from is not None or queue.rotation.chosen not in (None, consumer):
+        # An exclusive queue does not serve this consumer now, so free output space would not wake it.
+        return False
     return has_message_for(queue, consumer)
