@@ -94,6 +94,8 @@ class _PendingSend:
     arrival: Arrival
     operation: Operation
     destination: StoredQueue
+    was_due: float = 0.0
+    """The message's delivery time if that had passed on arrival, otherwise 0."""
 
 
 class _Outbound(NamedTuple):
@@ -283,9 +285,10 @@ class StoredQueue(Queue):
         if operation is None:
             super().add(arrival)
             return
-        if arrival.due and arrival.due <= self.host.now():
-            arrival.due = 0.0
         send = _PendingSend(arrival, operation, self)
+        if arrival.due and arrival.due <= self.host.now():
+            send.was_due = arrival.due
+            arrival.due = 0.0
         self._place(send)
         self._pending_sends[send] = None
         operation.completions.append(partial(self._publish, send))
@@ -354,6 +357,8 @@ class StoredQueue(Queue):
             if arrival.due:
                 self._delay(arrival)  # even if it is due by now, so that it cannot overtake earlier ones
             else:
+                if send.was_due:
+                    self._release_earlier(send.was_due)
                 destination.enqueue(arrival)
             if destination.dropped != dropped and destination.id:
                 send.operation.needs_another_sync = True

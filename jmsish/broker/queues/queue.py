@@ -226,12 +226,20 @@ class Queue:
 
     def add(self, arrival: Arrival) -> None:
         """Enqueue a message now, or schedule it if it is delayed."""
-        if arrival.due > 0.0 and arrival.due > self.host.now():
-            self._delay(arrival)
-        elif self.peer is not None:
+        if arrival.due > 0.0:
+            if arrival.due > self.host.now():
+                self._delay(arrival)
+                return
+            self._release_earlier(arrival.due)
+        if self.peer is not None:
             self.peer.enqueue(arrival)
         else:
             self.enqueue(arrival)
+
+    def _release_earlier(self, due: float) -> None:
+        """Keep a message whose delay has already ended from overtaking those that only wait for their timer."""
+        if self.schedule is not None:
+            self.schedule.release_until(due)
 
     def _delay(self, arrival: Arrival) -> None:
         self.depth += 1

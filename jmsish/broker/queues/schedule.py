@@ -80,11 +80,7 @@ class DeliverySchedule:
         """
         queue, delayed, expiries = self.queue, self.delayed, self._expiries
         if delayed and delayed[0][0] <= now:
-            item = heappop(delayed)[2]
-            if not isinstance(item, Entry):
-                queue.release_delayed(item)
-            elif item.state == RETURNED:
-                self._redeliver(item)
+            self._release_first()
             return 1
         if expiries and expiries[0][0] <= now:
             found = self._find(*heappop(expiries))
@@ -95,6 +91,18 @@ class DeliverySchedule:
                 queue.expire_at(block, index)
             return 1 if not queue.settings.expiry_address else DEAD_LETTER_COST
         return 0
+
+    def release_until(self, due: float) -> None:
+        """Release the messages that were due by a past time, without waiting for their timer."""
+        while self.delayed and self.delayed[0][0] <= due:
+            self._release_first()
+
+    def _release_first(self) -> None:
+        item = heappop(self.delayed)[2]
+        if not isinstance(item, Entry):
+            self.queue.release_delayed(item)
+        elif item.state == RETURNED:
+            self._redeliver(item)
 
     def schedule_next(self) -> None:
         """Set the timer for the next event."""
