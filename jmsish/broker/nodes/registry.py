@@ -178,6 +178,8 @@ class NodeRegistry:
 
     def delete(self, queue: Queue) -> None:
         """Delete a queue and its messages, and notify its consumers and producers."""
+        # A subscriber may reject a message and close in the same step.
+        self._host.finish_dead_letters(queue)
         if self.queues.get(queue.name) is queue:
             del self.queues[queue.name]
         queue.deleted = True

@@ -54,6 +54,9 @@ class NodeHost(TimerService, QueueHost, Protocol):
     def create_queue(self, name: str, settings: QueueSettings, owner: object) -> Queue:
         """Construct a queue, backed by the store if there is one."""
 
+    def finish_dead_letters(self, queue: Queue) -> None:
+        """Dead-letter now the messages of a queue that later steps would dead-letter."""
+
     def next_number(self) -> int:
         """Return a unique number."""
 

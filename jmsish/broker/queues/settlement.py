@@ -104,6 +104,10 @@ class Settlement:
                 del self._dead[queue]
         return taken
 
+    def take_dead_of(self, queue: Queue) -> list[tuple[Queue, Entry, str, AmqpError | str | None]]:
+        """Take all of one queue's messages to dead-letter, in queue order, even if its dispatch is paused."""
+        return [(queue, entry, reason, error) for _, _, entry, reason, error in sorted(self._dead.pop(queue, ()))]
+
     def mark_dead(self, queue: Queue, entry: Entry, reason: str, error: AmqpError | str | None) -> None:
         """Mark an entry for dead-lettering, so that later frames can neither requeue nor duplicate it."""
         entry.state = DEAD

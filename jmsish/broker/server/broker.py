@@ -282,11 +282,15 @@ class Broker:
         """Dead-letter up to ``limit`` messages and return the unused part of the limit."""
         dead = self.settlement.take_dead(limit)
         unused = limit - len(dead)
+        if dead:
+            self._move_dead(dead)
+        return unused
+
+    def _move_dead(self, dead: list[tuple[Queue, Entry, str, AmqpError | str | None]]) -> None:
         dead.reverse()
         while dead:  # popping frees each original before the next one is copied
             queue, entry, reason, error = dead.pop()
             queue.with_payload(entry, partial(self.nodes.dead_letter, queue, entry, reason, error))
-        return unused
 
     def tick(self, now: float) -> float | None:
         """Run expiry, delay and transaction timers. Return the next deadline on the broker's clock."""
@@ -474,6 +478,9 @@ class Broker:
 
     def expired(self, queue: Queue, entry: Entry) -> None:
         self.nodes.forward_expired(queue, entry)
+
+    def finish_dead_letters(self, queue: Queue) -> None:
+        self._move_dead(self.settlement.take_dead_of(queue))
 
     def call_at(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
