@@ -113,6 +113,12 @@ def _read_in_full(payload: bytes, bare: int, fields: ExpiryAndGroup, now: float)
     return Arrival(payload, priority, history, due, group)
 
 
+def read_group(payload: bytes) -> tuple[str, bool] | None:
+    """Return the group of an accepted message, which the broker may since have annotated beyond the size limit."""
+    _, name, sequence = read_expiry_and_group(payload, bare_offset(payload)) or (None, None, None)
+    return to_group(name, sequence)
+
+
 def to_group(name: object, sequence: object) -> tuple[str, bool] | None:
     """Return the group that a group-id names and whether the group-sequence closes it, or None without a group."""
     return (name, sequence == LAST_SEQUENCE) if name and isinstance(name, str) else None

@@ -32,7 +32,7 @@ from jmsish.broker.queues.entries import (
     Position,
 )
 from jmsish.broker.queues.groups import Groups, group_reader
-from jmsish.broker.queues.message_parser import read
+from jmsish.broker.queues.message_parser import read_group
 from jmsish.broker.queues.schedule import DeliverySchedule
 from jmsish.broker.queues.selection import SCAN_BUDGET, Search
 
@@ -195,8 +195,7 @@ class Queue:
     def to_arrival(self, entry: Entry) -> Arrival:
         """Prepare a removed message for another queue, keeping its delivery counts and expiry."""
         previous = entry.history
-        parsed = read(entry.payload, self.host.now())
-        group = None if isinstance(parsed, int) else parsed.group
+        group = read_group(entry.payload)
         history = None
         if previous is not None and (previous.count or previous.expires):
             history = History(previous.count, previous.expires)
