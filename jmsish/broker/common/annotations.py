@@ -26,6 +26,8 @@ MAX_DEFAULT_ANNOTATION_BYTES: Final = 256
 """Limit on the annotations in a default outcome."""
 MAX_UNSETTLED_WITH_ANNOTATIONS: Final = 2000
 """Unsettled messages allowed on a link whose default outcome adds annotations."""
+MAX_DELIVERY_COUNT: Final = 0xFFFFFFFF
+"""The highest count that a header can hold. A sender can start a message at this count."""
 _LARGE_MESSAGE: Final = 1 << 16
 
 
@@ -86,7 +88,7 @@ def head_for_delivery(payload: bytes, count: int, expires: float, now: float) ->
         header = header._replace(ttl=remaining if remaining <= 0xFFFFFFFF else None)  # else the expiry time applies
     elif not count:
         return b"", 0
-    return with_header(payload[:rest], header, rest, count), rest
+    return with_header(payload[:rest], header, rest, min(count, MAX_DELIVERY_COUNT)), rest
 
 
 def reset_header(payload: bytes) -> bytes:

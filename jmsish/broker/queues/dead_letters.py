@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from jmsish.broker.common.annotations import annotated, reset_header, rewrite_head
+from jmsish.broker.common.annotations import MAX_DELIVERY_COUNT, annotated, reset_header, rewrite_head
 from jmsish.broker.queues.entries import Arrival, History
 from jmsish.broker.queues.message_parser import to_group
 from jmsish.codec.message import bare_offset, message_annotations_at, split_header
@@ -68,7 +68,7 @@ def dead_letter(
         Symbol(KIND): kind,
         Symbol(REASON): reason,
         Symbol(TIME): Timestamp(round(now * 1000)),
-        Symbol(COUNT): UInt(history.count),
+        Symbol(COUNT): UInt(min(history.count, MAX_DELIVERY_COUNT)),
         Symbol(TIMES): UInt(times + 1 if isinstance(times, int) and 0 < times < 0xFFFFFFFF else 1),
         Symbol(FIRST): first if isinstance(first, str) else queue_name,
     }
