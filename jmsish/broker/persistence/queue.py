@@ -116,7 +116,7 @@ class StoredQueue(Queue):
     __slots__ = (
         "_loading", "_mark_generation", "_outbound", "_pending_sends", "_reserved_count", "_reserved_size",
         "_stored_count", "_stored_size", "_synced_mark", "delivery_mark", "id", "journal", "last_position",
-        "redirect_position",
+        "redirect_position", "rejected",
     )  # fmt: skip
 
     def __init__(
@@ -139,6 +139,8 @@ class StoredQueue(Queue):
         self._stored_count = self._stored_size = 0
         self._reserved_count = self._reserved_size = 0
         self._pending_sends: dict[_PendingSend, None] = {}
+        self.rejected: dict[StoredHistory, MessageRecord] = {}
+        """The records of the messages that are still to be dead-lettered."""
         self._loading = 0
         self._outbound: deque[_Outbound] | None = None
         """The messages that wait to be moved, in order. While there are any, a load or the journal will continue."""
@@ -214,7 +216,8 @@ class StoredQueue(Queue):
     def record_rejection(self, entry: Entry, error: AmqpError | None) -> None:
         history = entry.history
         if isinstance(history, StoredHistory) and history.queue_id:
-            self.journal.write(history.key, history.to_rejected_record(entry.block.level.priority, error))
+            record = self.rejected[history] = history.to_rejected_record(entry.block.level.priority, error)
+            self.journal.write(history.key, record)
 
     def delete_record(self, history: StoredHistory) -> None:
         """Delete a message's record from the store.
@@ -229,6 +232,8 @@ class StoredQueue(Queue):
         """Mark a message as having no record, without changing anything in the store."""
         if history.queue_id:
             history.queue_id = 0
+            if self.rejected:
+                self.rejected.pop(history, None)
             self.journal.release_body(history.body)
 
     def _account(self, history: History | None, change: int) -> None:
@@ -263,6 +268,7 @@ class StoredQueue(Queue):
         level = self._level(record.priority)
         block, index = level.tail, len(level.tail.slots) - 1
         if record.state == REJECTED:
+            self.rejected[history] = record
             return self.take_at(level, block, index)
         entry = block.slots[index]
         assert isinstance(entry, Entry)

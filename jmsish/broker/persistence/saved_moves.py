@@ -42,7 +42,7 @@ class SavedMoves:
             for origin in value["origins"]
         }
         self._loading: set[MessageKey] = set()
-        """The origins that were found at start-up, and whose moves have not been repeated yet."""
+        """The origins whose moves wait for their bodies to be loaded."""
 
     def save(self, source: StoredQueue) -> None:
         """Save the targets of the pending moves out of a queue that is about to be deleted or changed."""
@@ -61,20 +61,42 @@ class SavedMoves:
             return
         self._delete_finished()
         names = {queue.id: name for name, queue in self._nodes.queues.items() if isinstance(queue, StoredQueue)}
-        kind, topic = self._nodes.describe_source(source)
         for (target_id, expires), keys in origins.items():
             if target_id in names:
-                name = str(max(map(int, self.definitions), default=0) + 1)
-                self.definitions[name] = {
-                    "source": source.name,
-                    "kind": kind,
-                    "topic": topic,
-                    "max_delivery_attempts": source.settings.max_delivery_attempts,
-                    "target": names[target_id],
-                    "keeps_expiry": expires,
-                    "origins": keys,
-                }
-                self._journal.define(MOVES, name)
+                self._define(source, names[target_id], keys, keeps_expiry=expires)
+
+    def take_over_rejected(self, source: StoredQueue) -> None:
+        """Dead-letter the rejected messages of a deleted queue whose moves had not begun.
+
+        On a full disk they are deleted with their queue instead, which frees space.
+        """
+        name = source.settings.dead_letter
+        if not source.rejected or name in ("", source.name) or self._journal.moves.quota is not None:
+            return
+        self._delete_finished()
+        rejected = sorted(source.rejected.items(), key=lambda item: item[1].position)
+        target = self._nodes.move_target(name).destination
+        saved = self._define(source, target.name, [history.key for history, _ in rejected], keeps_expiry=False)
+        for history, record in rejected:
+            self._load_and_move(record, history.body, saved)
+            source.forget_record(history)
+
+    def _define(
+        self, source: StoredQueue, target: str, origins: list[MessageKey], *, keeps_expiry: bool
+    ) -> dict[str, Any]:
+        kind, topic = self._nodes.describe_source(source)
+        name = str(max(map(int, self.definitions), default=0) + 1)
+        self.definitions[name] = {
+            "source": source.name,
+            "kind": kind,
+            "topic": topic,
+            "max_delivery_attempts": source.settings.max_delivery_attempts,
+            "target": target,
+            "keeps_expiry": keeps_expiry,
+            "origins": origins,
+        }
+        self._journal.define(MOVES, name)
+        return self.definitions[name]
 
     def _delete_finished(self) -> None:
         pending = self._loading.union(*(move.messages for move in self._journal.moves.by_body.values()))
@@ -91,9 +113,12 @@ class SavedMoves:
         """Repeat the move of an origin, as soon as its body is loaded."""
         name, value = self._stored[record[:3]]
         self.definitions[name] = value
+        self._load_and_move(record, body, value)
+
+    def _load_and_move(self, record: MessageRecord, body: Body, saved: dict[str, Any]) -> None:
         self._loading.add(record[:3])
         body.records += 1
-        self._journal.load(body, partial(self._move, record, body, value))
+        self._journal.load(body, partial(self._move, record, body, saved))
 
     def _move(self, record: MessageRecord, body: Body, saved: dict[str, Any], payload: bytes) -> None:
         if not payload:
