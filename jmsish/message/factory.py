@@ -43,7 +43,15 @@ _SET_BY_SEND = (
 
 def is_message(value: Any) -> bool:
     """Return whether ``value`` is a jmsish message, or has the attributes ``body`` and ``jms_correlation_id``."""
-    return isinstance(value, Message) or (hasattr(value, "jms_correlation_id") and hasattr(value, "body"))
+    if isinstance(value, Message):
+        return True
+    if type(value) is not dict and isinstance(value, dict) and "jms_correlation_id" not in value:
+        # A dict that offers its keys as attributes may invent any attribute, so bypass its __getattr__.
+        try:
+            object.__getattribute__(value, "jms_correlation_id")
+        except AttributeError:
+            return False
+    return hasattr(value, "jms_correlation_id") and hasattr(value, "body")
 
 
 def copy_from_foreign(message: Message, other: Any) -> Message:
