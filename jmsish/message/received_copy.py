@@ -13,9 +13,8 @@ def copy_as_received(message: Message) -> Message:
     clone = message_from(source, message._default_destination, message._prefixes)
     clone._owner = message._owner
     clone.validate_property_names = message.validate_property_names
-    # The expiry time may have been counted from arrival, or cleared because RabbitMQ has dead-lettered the message.
-    if source.prefix.header.ttl or "x-last-death-reason" in source.prefix.annotations:
-        clone._expiration = message._expiration
+    # The expiry time may have been counted from arrival, or cleared because a broker has dead-lettered the message.
+    clone._expiration = message._expiration
     if source.has_application_properties:  # a worker restores the topic that a copy records there
         clone._destination = message._destination
     return clone
