@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from jmsish._api.listeners import NO_AUTOMATIC_ROLLBACK
+from jmsish.aio.concurrency import count_cancellations, forget_cancellations
 from jmsish.aio.session_guard import LISTENER_CALL
 from jmsish.client.consumer import ClientConsumer
 from jmsish.drivers.client.aio_callbacks import TRANSACTION_BLOCKS, is_cancelled
@@ -70,6 +71,10 @@ class ListenerTask:
         session = self._session
         driver, core = session._driver, session._core
         while True:
+            if count_cancellations(self._task):
+                # A listener has left the count raised. Unless a cancellation now arrives, the task must go on.
+                await asyncio.sleep(0)
+                forget_cancellations(self._task)
             try:
                 wakeup: Future[None] | None = driver.call(core.dispatcher_wakeup)
                 if wakeup is None:
@@ -113,7 +118,9 @@ class ListenerTask:
             log_exception(log, "a listener of %s awaited a cancelled task or future", consumer.destination)
             await self._handle_failure(consumer)
             return
-        except Exception:
+        except (KeyboardInterrupt, SystemExit, GeneratorExit):
+            raise
+        except BaseException:
             log_exception(log, "a listener of %s failed", consumer.destination)
             await self._handle_failure(consumer)
             return
