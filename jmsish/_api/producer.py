@@ -33,7 +33,7 @@ from jmsish.client.producer import ClientProducer
 from jmsish.client.send_tracker import Completion
 from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq import choose_basic_type
-from jmsish.codec.message import MessageTemplate, encode_for_send
+from jmsish.codec.message import MessageTemplate, ReceivedMessage, encode_for_send
 from jmsish.codec.message.forwarding import copy_for_forwarding, with_content_type
 from jmsish.codec.message.sections import DEFAULT_PRIORITY
 from jmsish.destination import Destination
@@ -236,11 +236,12 @@ class BaseProducer(ProducerSettings):
     ) -> tuple[Message, bytes, DeliveryMode]:
         """Return the message for a streamed send, its encoding up to the body, and its delivery mode."""
         message, payload, mode = self._encode_message(stream_message(body), destination, *overrides)
-        assert payload.endswith(EMPTY_BODY)
         if FROZEN:
             connection = self._core.session.connection
             check_send(connection.peer, connection.prefixes, self._encode_name(destination), payload)
-        return message, payload[: -len(EMPTY_BODY)], mode
+        # A received message keeps its sender's encoding of the empty body.
+        end = -len(EMPTY_BODY) if message._source is None else ReceivedMessage(payload).body_offset()
+        return message, payload[:end], mode
 
     def _outcome_receiver(
         self, message: Message | None, mode: DeliveryMode, on_completion: CompletionListener | None

@@ -146,10 +146,10 @@ class FrameSplitter:
             self._bytes_emitted += len(full) * part_size
         return full
 
-    def end(self) -> bytes:
-        """Return the last part."""
+    def end(self) -> list[bytes]:
+        """Return the remaining parts: at least one, and more if the body is empty and the head is large."""
         if self._size is not None and self._bytes_read != self._size:
             raise ValueError(f"the stream ended after {self._bytes_read} of {self._size} bytes")
         if not self._bytes_read and self._size is None:
             self._pending += EMPTY_BODY
-        return bytes(self._pending)
+        return [*self.add(b""), bytes(self._pending)]

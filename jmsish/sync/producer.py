@@ -104,6 +104,8 @@ class MessageProducer(BaseProducer, Closeable):
             if not core.has_own_link:
                 core = driver.run(self._producer_for(target))
             if stream is not None:
+                # Earlier output goes first, so that a peer which does not read fails the send before it begins.
+                driver.flush(deadline)
                 return self._send_stream(core, stream, message_or_body, target, overrides, on_completion)
             message, payload, mode = self._encode(message_or_body, target, overrides, on_completion is not None)
             context = None
@@ -171,7 +173,10 @@ class MessageProducer(BaseProducer, Closeable):
                 transfer.check_size(splitter.encoded_size)
                 for part in parts:
                     self._write_part(transfer, part, last=False)
-            self._write_part(transfer, splitter.end(), last=True)
+            *parts, last_part = splitter.end()
+            for part in parts:
+                self._write_part(transfer, part, last=False)
+            self._write_part(transfer, last_part, last=True, has_callback=on_completion is not None)
         except BaseException:
             driver.call(transfer.abort)
             with suppress(JMSError):
@@ -180,12 +185,18 @@ class MessageProducer(BaseProducer, Closeable):
         if isinstance(context, Future):
             self._await_outcome(context, self._core.session.connection.send_deadline())
 
-    def _write_part(self, transfer: StreamedSend, part: bytes, last: bool) -> None:
+    def _write_part(self, transfer: StreamedSend, part: bytes, last: bool, has_callback: bool = False) -> None:
         """Write one part. Waiting for the session window and the socket limits how fast the stream is read."""
         driver = self._session._driver
         if not driver.step(transfer.put, part, last):
             driver.run(transfer.wait())
-        driver.flush(self._core.session.connection.send_deadline())
+        try:
+            driver.flush(self._core.session.connection.send_deadline())
+        except OperationTimeoutError as error:
+            # After its last part, a message cannot be aborted, and a callback will report its outcome.
+            if not has_callback:
+                error.outcome_unknown = last
+                raise
 
     @signal_safe
     def close(self) -> None:

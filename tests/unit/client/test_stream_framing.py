@@ -20,7 +20,7 @@ HEAD = b"\x00Sp\xc0\x02\x01A"
 
 def parts_of(chunks: list[bytes], size: int | None, frame_size: int) -> list[bytes]:
     splitter = FrameSplitter(HEAD, size, frame_size)
-    return [part for chunk in chunks for part in splitter.add(chunk)] + [splitter.end()]
+    return [part for chunk in chunks for part in splitter.add(chunk)] + splitter.end()
 
 
 def sections(data: bytes) -> list[int]:
