@@ -44,6 +44,8 @@ class RabbitMQExchanges:
     def declare(self, name: str, body: Mapping[str, Any]) -> tuple[str, Any]:
         exchange_type = body.get("type", "direct")
         alternate = body.get("arguments", {}).get("alternate-exchange")
+        if body.get("durable", True) is None:
+            return "400", "bad exchange property: durable is null"
         durable = bool(body.get("durable", True))
         if exchange_type not in TYPES or body.get("auto_delete") or body.get("internal"):
             raise self._nodes.emulation.unsupported(f"the exchange settings {body}")

@@ -53,11 +53,12 @@ class RabbitMQManagement(ManagementNode):
         except DecodeError:
             return None, b""
         try:
+            _check_body(method, body)
             path, _, query = path.partition("?")
             # This query comes from declare_queue and bind_queue, which must not ignore an argument.
             if query == "strict":
                 body = {**body, "strict": True}
-            elif query:
+            elif query and method == "GET":
                 body = _parse_query(query)
             status, result = self._perform(connection, method, [unquote(part) for part in path.split("/")], body)
         except Rejection as rejection:
@@ -140,6 +141,14 @@ class RabbitMQManagement(ManagementNode):
             "message_count": queue.available,
             "consumer_count": len(queue.consumers),
         }
+
+
+def _check_body(method: object, body: object) -> None:
+    """Refuse a change whose body would be ignored or misread. RabbitMQ does not confirm such a request either."""
+    if method == "DELETE" and body:
+        raise ValueError("a DELETE request takes no body")
+    if method in ("PUT", "POST") and body and not isinstance(body, Mapping):
+        raise ValueError(f"the body of a {method} request must be a map")
 
 
 def _parse_query(query: str) -> dict[str, str]:
