@@ -68,6 +68,12 @@ FOREIGN_WINDOW: Final = 40
 The extension (`engine.window_sharing`) limits the frames of large messages separately. Without it, only the
 window bounds how much of a large message the router buffers, so the window must be small.
 """
+ARTEMIS_WINDOW: Final = 4096
+"""The same for Artemis. These 64 MiB are four times what a client prefetches by default.
+
+If the window closes during a drain, Artemis (seen in 2.56) answers in the middle of a message, and counts that message
+twice. It then ignores the next drain, or returns messages out of order.
+"""
 
 
 LinkEndpoint = Egress | Ingress | ControlReceiver | ControlSender | RelayIn
@@ -196,7 +202,10 @@ class RouterConnection(BaseConnection):
         if remote is None or engine.output_closed:
             return
         self.container_id = remote.container_id
-        if not engine.shares_windows:
+        if self.is_broker and "artemis" in str((remote.properties or {}).get("product")).lower():
+            engine.incoming_window = ARTEMIS_WINDOW
+            engine.unread_limit = ARTEMIS_WINDOW * engine.max_frame_size
+        elif not engine.shares_windows:
             engine.incoming_window = FOREIGN_WINDOW
             for session in engine.remote_sessions.values():
                 session.narrow_window(FOREIGN_WINDOW)

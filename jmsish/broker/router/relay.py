@@ -57,7 +57,9 @@ class RelayIn(IncomingEndpoint):
         # The sender's answers, while they wait behind its messages.
         self._echo_answered = False
         self._drain_answered = False
-        link.stream_threshold = STREAM_THRESHOLD
+        # Artemis can answer a drain in the middle of a message, and sends the rest only for new credit. The client
+        # grants that when it sees the first frame, so the router must not keep the frame back.
+        link.stream_threshold = STREAM_THRESHOLD if self.is_near else 1
         self._checks_user_id &= not relay.is_control
 
     @property
@@ -79,20 +81,27 @@ class RelayIn(IncomingEndpoint):
         out = self.transit.out
         if out is None or self.ended or not out.link.attached:
             return
-        if out.link.drain and self.link.credit <= 0:
-            self._drain_answered = True
         if self._echo_requested:
             self._echo_requested = False
             self._echo_answered = True
+        if not out.link.drain:
+            # The answer to a drain that the receiver has since given up has used credit that the receiver still counts.
+            self._return_credit()
+        elif self.link.credit <= 0:
+            self._drain_answered = True
         if self.link.echo_requested:
             self.link.echo_requested = False
             out.link.session.write_link_flow(out.link, echo=True)
             out.connection.schedule_output()
-        self._answer_flow(out)
+        self._answer_flow()
 
-    def _answer_flow(self, out: Egress) -> None:
-        """Relay the answer to a drain or echo once all earlier messages have used their credit."""
-        if not (self._drain_answered or self._echo_answered) or self.transit.credit_needed:
+    def _answer_flow(self) -> None:
+        """Relay the answer to a drain or echo behind all earlier messages, except the rest of an incomplete one."""
+        out = self.transit.out
+        if out is None or self.ended or not (self._drain_answered or self._echo_answered) or self.transit.credit_needed:
+            return
+        if self.transit.has_complete:
+            out.after_progress(self._answer_flow)
             return
         if self._drain_answered:
             out.link.drained()
@@ -118,7 +127,7 @@ class RelayIn(IncomingEndpoint):
         self.connection.schedule_output()
 
     def _return_credit(self) -> None:
-        """Give the sender back the credit of a message that the receiver never saw."""
+        """Give the sender back any credit whose use the receiver has not seen."""
         out = self.transit.out
         if out is not None and out.link.credit > self.link.credit + self.transit.credit_needed:
             self.relay_credit()
@@ -146,7 +155,7 @@ class RelayIn(IncomingEndpoint):
         ):
             out.forward(self, delivery)
             if self._drain_answered or self._echo_answered:
-                self._answer_flow(out)
+                self._answer_flow()
             return
         transit.waiting.append(ForwardedMessage(self, delivery))
         self.relay.wake()
@@ -195,7 +204,7 @@ class RelayIn(IncomingEndpoint):
                 out.connection.engine.flush_dispositions()
             waiting.popleft().start((out,))
             out.connection.schedule_output()
-        self._answer_flow(out)
+        self._answer_flow()
 
     def forward_all(self) -> bool:
         """Forward the messages in transit, even if their credit was revoked. Return whether all are written."""
@@ -615,7 +624,6 @@ class RelayLink:
             self.fail(AmqpError("amqp:resource-limit-exceeded", str(error)))
             return
         far.relays_echo = True
-        far.stream_threshold = 0 if far.is_sender else STREAM_THRESHOLD
         session.context.append(self._create_endpoint(connection, far))
         receiving, sending = (far, near) if near.is_sender else (near, far)
         receiving.context.transit.out = sending.context
@@ -640,10 +648,10 @@ class RelayLink:
             properties=far.remote_properties,
         )
         for end in (near.context, far.context):
-            if isinstance(end, RelayIn):
-                end.relay_flow()
-            elif end is not None and end.has_pending_flow:
+            if isinstance(end, RelayOut) and end.has_pending_flow:
                 end.flowed()
+            elif isinstance(end, RelayIn) and end.link.echo_requested:
+                end.relay_flow()
         _schedule_output(near)
 
     @property

@@ -56,6 +56,11 @@ class Transit:
         out = self.out
         return not self.waiting and (out is None or (out.streaming is None and not out.unwritten()))
 
+    @property
+    def has_complete(self) -> bool:
+        """Whether a message has arrived completely, but is not completely written."""
+        return bool(self._complete_messages())
+
     def count_unconfirmed(self) -> int:
         """Count the pre-settled messages outside transactions. Their sender would never learn of their loss."""
         return sum(settled and state is None for settled, state in self._complete_messages())

@@ -7,6 +7,7 @@ import pytest
 from jmsish.broker import Broker
 from jmsish.codec.states import ACCEPTED, RELEASED
 from jmsish.codec.termini import Source, Target
+from jmsish.engine.window_sharing import SHARED_WINDOWS
 from tests.support.broker.world import SETTLED, End, Sender, in_transaction, message
 from tests.support.router.messages import bodies
 from tests.support.router.slow_network import SlowNetwork
@@ -90,6 +91,43 @@ def test_release_after_drain_keeps_order(network, credit):
         assert numbers(deliveries) == list(range(first, min(first + credit, 12)))
         for delivery in deliveries:
             link.session.disposition(delivery, ACCEPTED if delivery is deliveries[0] else RELEASED)
+
+
+def test_credit_survives_answer_to_abandoned_drain(network):
+    receiver = network.connect("A").receiver(QUEUE)
+    bridge = network.bridges[-1]
+    network.paused.add("broker")
+    receiver.flow(5, drain=True)
+    network.paused = {bridge.near.broker.name}
+    network.run()
+    network.paused.clear()
+    receiver.link.flow(5)
+    receiver.peer.flush()
+    fill(network, 5, 1)
+    assert numbers(receiver.take()) == list(range(5))
+
+
+def test_first_frame_reaches_receiver_before_rest_is_sent(network):
+    fill(network, 1, 100_000)
+    receiver = network.connect("A").receiver(QUEUE)
+    bridge = network.bridges[-1]
+    network.paused.add("broker")
+    receiver.flow(1)
+    bridge.far.receive(bytes(network.unread.pop(bridge.far)))
+    network.brokers["broker"].step()
+    bridge.near.receive(bridge.far.take_output()[:17_000])
+    network.run()
+    assert receiver.link.current is not None
+
+
+def test_rollback_follows_large_sends(network):
+    sender = network.connect("A", properties={SHARED_WINDOWS: True}).sender(QUEUE)
+    controller = sender.peer.controller()
+    transaction = controller.declare()
+    assert sender.peer.engine.shares_windows
+    sender.send(*numbered(20, 40_000), state=in_transaction(transaction), run=False)
+    assert controller.roll_back(transaction) is None
+    assert sender.error is None
 
 
 def test_echo_is_answered_behind_large_messages(network):
