@@ -468,6 +468,18 @@ class EngineSession(Endpoint):
             self.engine.check_size("flow", flow.encode())
         self._write_flow(link, flow)
 
+    def reclaim_credit(self, link: Link, count: int) -> None:
+        """Let a sender write its queued deliveries and ``count`` more, on credit that the peer granted and revoked."""
+        if link.writing_stopped or not (link.remote_open and self.remote_open):
+            return
+        sent = link.delivery_count
+        credit = link.queued + count
+        link.on_receiver_flow(sent, credit, link.drain)
+        if not self.engine.backend.inline:
+            windows = (self.next_outgoing_id, max(self.remote_left, 0), self.next_incoming_id, OUTGOING_WINDOW)
+            self.engine.backend.on_flow(self, link, Flow(*windows, link.remote_handle, sent, credit))
+        self.write_backlog()
+
     def _advertise_windows(self) -> tuple[int | None, int, int, int]:
         """Reopen the incoming window, unless it is paused, and return the four session fields of a flow."""
         known = self.remote_open or self.remote_closed

@@ -75,6 +75,8 @@ def test_close_keeps_presettled_messages(server, queue, route, closes_sender):
     from proton.reactor import AtMostOnce
     from proton.utils import BlockingConnection
 
+    # Without a queue, Artemis would take the address of this sender for a topic.
+    fill(server.url, queue, [])
     connection = BlockingConnection(route, timeout=TIMEOUT)
     sender = connection.create_sender(queue.name, options=AtMostOnce())
     for body in numbered(5, 300_000):

@@ -92,10 +92,9 @@ class Transit:
 
         Without the router, they would have crossed that flow frame on the wire (AMQP 1.0, 2.6.7 and 2.6.10).
         """
-        if self.out is not None and self.out.link.remote_open and self.lacks_credit:
+        if self.out is not None and self.lacks_credit:
             link = self.out.link
-            link.on_receiver_flow(link.delivery_count, link.queued + len(self.waiting), link.drain)
-            link.session.write_backlog()
+            link.session.reclaim_credit(link, len(self.waiting))
 
     def discard_waiting(self) -> None:
         """Discard the waiting messages, whose unread data would keep the incoming session's window closed."""

@@ -139,9 +139,10 @@ def test_echo_is_answered_behind_large_messages(network):
     assert receiver.link.remote_credit is not None
 
 
-def test_session_works_after_receiver_closes_amid_messages(network):
-    fill(network, 12, 300_000)
-    peer = network.connect("A", incoming_window=4)
+@pytest.mark.parametrize("size", [70_000, 200_000])
+def test_session_works_after_receiver_closes_amid_messages(network, size):
+    fill(network, 12, size)
+    peer = network.connect("A", incoming_window=2, max_frame_size=4096)
     first = peer.receiver(QUEUE)
     first.link.flow(200)
     network.run_until(lambda: first.arrived)
