@@ -88,7 +88,7 @@ def test_deliveries_are_counted(run: Run) -> None:
 def test_failed_connector_is_shown(run: Run) -> None:
     with RouterNetwork("INT.A") as network:
         connector = network["INT.A"].connector("vm://me:secret@nobody", role="inter-router", name="to nobody")
-        network["INT.A"].router._wait_until(lambda: bool(connector.error), "the failure", 30)
+        network["INT.A"].router._wait_until(lambda _: bool(connector.error), "the failure", 30)
         output = run("topology", network["INT.A"].url)
     assert (
         output.startswith("INT.A (interior)\n\nnot connected\n└─ to nobody  vm://nobody: ") and "secret" not in output
