@@ -1,6 +1,6 @@
 """The differences from a release that are accepted, and the tests of that release that notice each.
 
-Add one only if the upgrade page or the changelog lists it, or if it lies outside the compatibility promises.
+Add one only if the upgrade pages list it, or if it lies outside the compatibility promises.
 """
 
 from tests.compatibility.released.verdict import Difference
