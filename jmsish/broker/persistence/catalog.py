@@ -80,7 +80,7 @@ class Catalog:
             return
         if isinstance(node, StoredQueue):
             self.saved_moves.save(node)
-            self.saved_moves.take_over_rejected(node)
+            self.saved_moves.take_over(node)
         target = target_id(node)
         for exchange in self.nodes.exchanges.frozen:  # these keep the node's bindings until the freeze ends
             self._exchange_changed(exchange, exchange.table.for_target(target))

@@ -465,6 +465,22 @@ class StoredQueue(Queue):
         else:
             self._outbound.append(message)
 
+    def record_waiting_dead_letters(self) -> None:
+        """Record as rejected the waiting dead letters that have another cause, such as a truncated body."""
+        for entry, history, dead_letter in self._outbound or ():
+            if dead_letter is not None and history.queue_id and history not in self.rejected:
+                record = history.to_record(entry.block.level.priority, 0.0)._replace(state=REJECTED)
+                self.rejected[history] = record
+                self.journal.write(history.key, record)
+
+    def find_waiting_expired(self) -> dict[StoredHistory, MessageRecord]:
+        """Return the records of the expired messages that wait to be forwarded."""
+        return {
+            history: history.to_record(entry.block.level.priority, 0.0)
+            for entry, history, dead_letter in self._outbound or ()
+            if dead_letter is None and history.queue_id
+        }
+
     def _continue_moves(self) -> None:
         outbound = self._outbound
         while outbound and not self.deleted:

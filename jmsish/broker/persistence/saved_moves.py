@@ -14,7 +14,7 @@ from typing import Any
 
 from jmsish.broker.nodes.registry import NodeRegistry
 from jmsish.broker.persistence.journal import Body, Journal
-from jmsish.broker.persistence.queue import StoredQueue
+from jmsish.broker.persistence.queue import StoredHistory, StoredQueue
 from jmsish.broker.queues.dead_letters import EXPIRED, dead_letter
 from jmsish.broker.queues.entries import Arrival, History
 from jmsish.broker.queues.settlement import REJECTED, TOO_MANY_ATTEMPTS
@@ -65,19 +65,24 @@ class SavedMoves:
             if target_id in names:
                 self._define(source, names[target_id], keys, keeps_expiry=expires)
 
-    def take_over_rejected(self, source: StoredQueue) -> None:
-        """Dead-letter the rejected messages of a deleted queue whose moves had not begun.
+    def take_over(self, source: StoredQueue) -> None:
+        """Move the dead letters and expired messages of a deleted queue whose moves had not begun.
 
         On a full disk they are deleted with their queue instead, which frees space.
         """
-        name = source.settings.dead_letter
-        if not source.rejected or name in ("", source.name) or self._journal.moves.quota is not None:
+        if self._journal.moves.quota is None:
+            source.record_waiting_dead_letters()
+            self._take_over(source, source.rejected, source.settings.dead_letter)
+            self._take_over(source, source.find_waiting_expired(), source.settings.expiry_address)
+
+    def _take_over(self, source: StoredQueue, records: Mapping[StoredHistory, MessageRecord], name: str) -> None:
+        if not records or name in ("", source.name):
             return
         self._delete_finished()
-        rejected = sorted(source.rejected.items(), key=lambda item: item[1].position)
+        waiting = sorted(records.items(), key=lambda item: item[1].position)
         target = self._nodes.move_target(name).destination
-        saved = self._define(source, target.name, [history.key for history, _ in rejected], keeps_expiry=False)
-        for history, record in rejected:
+        saved = self._define(source, target.name, [history.key for history, _ in waiting], keeps_expiry=False)
+        for history, record in waiting:
             self._load_and_move(record, history.body, saved)
             source.forget_record(history)
 
