@@ -160,7 +160,7 @@ class IncomingLink:
     __slots__ = (
         "_blocked_on", "_connection", "_intercepts", "_link", "_needs_top_up", "_parser", "_recent", "_settles_second",
         "_store", "_storing", "created_node", "ended", "memory", "parked", "parked_count", "queue", "sink", "topic",
-        "unroutable", "_routed_by",
+        "unroutable", "_routed_by", "_parked_topics",
     )  # fmt: skip
 
     def __init__(self, connection: LinkHost, link: Link, queue: Queue | None, topic: Topic | None = None) -> None:
@@ -194,6 +194,8 @@ class IncomingLink:
         self.parked: dict[object, deque[ParkedDelivery]] = {}
         """Parked deliveries in arrival order, by the exchange they were sent to."""
         self.parked_count = 0
+        self._parked_topics: set[str] = set()
+        """The exchanges that, once declared, get the messages which an anonymous link has parked for ``amq.topic``."""
         self.unroutable: str | None = None
         """The sender's choice for messages that match no binding. If set, it overrides the exchange's policy."""
         self.sink: Sink | None = None
@@ -405,6 +407,7 @@ class IncomingLink:
             error = rejection.error
             raise Rejection(error.condition, error.description or "", {"delivery-tag": delivery.tag}) from None
         if not isinstance(node, Queue):
+            self._routed_by = node
             queue = find_dead_letter_queue(self._connection.broker.nodes, node, payload, self._connection)
             return queue or self._route(node, payload, arrival)
         if node.limited or self._recent:
@@ -437,7 +440,6 @@ class IncomingLink:
         if self.topic is not None:
             self._recent = {routed: (exchange, key, payload)}
         else:
-            self._routed_by = topic
             self._remember(routed, routed.queues, (exchange, key, payload))
         if not routed.queues and unroutable != DISCARD:
             description = f"no binding of the exchange {exchange.name!r} matches the message with the key {key!r}"
@@ -455,6 +457,9 @@ class IncomingLink:
         """Raise ``GateClosed`` if a message must wait behind the parked ones for the same exchange or fixed address."""
         # After move_to, a link's parked messages are listed under its previous exchange.
         entry = exchange if self.topic is None else next(iter(self.parked))
+        default = exchange.registry.topic
+        if exchange.name in self._parked_topics and default in self.parked:
+            entry = default
         if entry in self.parked:
             first = self.parked[entry][0].gate
             if first is not None:  # otherwise this is the first parked message itself, being resumed
@@ -614,8 +619,19 @@ class IncomingLink:
             if transaction is None:
                 return
             transaction.record_activity()
+        if self.topic is None and self._routed_by is not None:
+            self._note_parked_topic(self._routed_by)
         freezes = self._connection.broker.freezes
         freezes.wait(ParkedDelivery(self, freezes, delivery, arrival, closed.entry, transaction), closed.gate)
+
+    def _note_parked_topic(self, topic: Topic) -> None:
+        """Keep later messages behind one that is about to be parked, even if their topic gets its own exchange."""
+        exchanges = topic.exchange.registry
+        if exchanges.topic not in self.parked:
+            self._parked_topics.clear()
+        name = (topic.key or "").partition("/")[0]
+        if name and topic.exchange is exchanges.topic and exchanges.get(name) is None:
+            self._parked_topics.add(name)
 
     def route_parked(self, parked: ParkedDelivery) -> None:
         """Route a parked message. Raise ``GateClosed`` if it meets another frozen exchange."""
