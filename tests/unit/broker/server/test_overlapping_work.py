@@ -3,12 +3,12 @@
 import pytest
 
 from jmsish.codec import encode, encode_described
-from jmsish.codec.states import MODIFIED_FAILED, Rejected
+from jmsish.codec.states import MODIFIED_FAILED, Modified, Rejected
 from jmsish.codec.transactions import Discharge
 from jmsish.types import Symbol, Timestamp
 from tests.support.broker.pubsub import durable, publisher, subscriber
 from tests.support.broker.stored import StoredWorld
-from tests.support.broker.world import World, in_transaction
+from tests.support.broker.world import World, in_transaction, message, properties
 
 LARGE = encode_described(0x75, encode(bytes(40_000)))
 
@@ -162,3 +162,66 @@ def test_rejections_that_wait_for_their_bodies_survive_a_deletion_and_a_crash(tm
     assert world.bodies("DLQ") == ["a", "b"]
     assert world.rows("bodies") == 2
     world.store.close()
+
+
+@pytest.mark.parametrize("syncs", [1, 2, 3])
+def test_expired_messages_that_wait_for_their_bodies_survive_a_deletion_and_a_crash(tmp_path, syncs):
+    world = StoredWorld(tmp_path, paged=True)
+    world.broker.declare_queue("q", expiry_address="expired")
+    sender = world.connect().sender()
+    sender.send("a", "b", durable=True, ttl=1000)
+    sender.send("alive", durable=True, ttl=60_000)
+    world.sync_held = True
+    world.advance(2)
+    world.broker.delete_queue("q")
+    for _ in range(syncs):
+        world.sync_once()
+    assert world.bodies("expired") == ["a", "b"]
+    world.crash()
+    assert world.bodies("expired") == ["a", "b"]
+    assert world.rows("bodies") == 2
+    world.store.close()
+
+
+@pytest.mark.parametrize("syncs", [1, 3])
+def test_truncated_message_that_waits_for_other_moves_survives_a_deletion_and_a_crash(tmp_path, monkeypatch, syncs):
+    monkeypatch.setattr("jmsish.broker.persistence.moves.MAX_PENDING_BYTES", 1)
+    world = StoredWorld(tmp_path)
+    peer = world.connect()
+    for body in ("first", "second"):
+        peer.sender().send_payload(message(body, durable=True)[:-1])
+    receiver = peer.receiver(credit=2)
+    world.sync_held = True
+    receiver.dispose(receiver.take(), Modified(undeliverable_here=True))
+    world.broker.delete_queue("q")
+    for _ in range(syncs):
+        world.sync_once()
+    world.crash()
+    first, second = world.payloads("DLQ")
+    assert first.endswith(b"firs")
+    assert second.endswith(b"secon")
+    assert b"x-opt-dead-letter-from" in second
+    world.store.close()
+
+
+def send_to(sender, address, body):
+    sender.send_payload(properties(encode(None), encode(None), encode(address)) + encode_described(0x77, encode(body)))
+
+
+@pytest.mark.parametrize("topic", ["news", "news/sport"])
+def test_anonymous_sender_keeps_its_order_when_a_frozen_topic_gets_an_exchange(world, topic):
+    peer = world.connect()
+    receiver = subscriber(peer, topic, credit=10)
+    sender = peer.sender(None)
+    freeze = world.broker.freezes.acquire(["amq.topic"], "owner")
+    send_to(sender, f"topic://{topic}", "first")
+    world.broker.declare_exchange("news", "topic")
+    send_to(sender, f"topic://{topic}", "second")
+    world.broker.freezes.release(freeze)
+    world.run()
+    assert receiver.receive() == ["first", "second"]
+
+    world.broker.freezes.acquire(["amq.topic"], "owner")
+    send_to(sender, f"amq.topic/{topic}", "waits")
+    send_to(sender, f"topic://{topic}", "passes")
+    assert receiver.receive() == ["passes"]
