@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import re
 import sys
@@ -41,7 +42,13 @@ def print_line(text: str) -> None:
     if sys.stdout.isatty():
         text = escape_controls(text, keep="\n\t")
     sys.stdout.flush()
-    sys.stdout.buffer.write(text.encode("utf-8", "surrogatepass") + b"\n")
+    rest = text.encode("utf-8", "surrogatepass") + b"\n"
+    # With PYTHONUNBUFFERED, the buffer is a raw file, which can take only a part without raising an error.
+    while rest:
+        written = sys.stdout.buffer.write(rest)
+        if not written:
+            raise BlockingIOError(errno.EAGAIN, "standard output is full: open it in blocking mode")
+        rest = rest[written:]
     sys.stdout.buffer.flush()
 
 

@@ -1,8 +1,10 @@
 """Secrets, control characters and log levels in command output."""
 
+import errno
+import io
 import json
 import sys
-from contextlib import suppress
+from contextlib import redirect_stdout, suppress
 
 import pytest
 
@@ -58,3 +60,34 @@ def test_log_level_applies_to_one_command(broker, run, capfd):
     assert main(["--log-level", "DEBUG", "send", broker.url, "q", "-m", "x"]) == 0
     assert "DEBUG jmsish." in capfd.readouterr().err
     assert run("browse", broker.url, "q") == "x\n"
+
+
+class UnbufferedOutput(io.BytesIO):
+    """Takes four bytes in each write until it is full, as standard output may with PYTHONUNBUFFERED."""
+
+    def __init__(self, capacity, is_blocking=True):
+        super().__init__()
+        self.capacity = capacity
+        self.is_blocking = is_blocking
+
+    def write(self, data):
+        if self.tell() < self.capacity:
+            return super().write(data[:4])
+        if self.is_blocking:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return None
+
+
+def test_short_write_is_continued(broker, run):
+    run("send", broker.url, "q", "-m", "a long body")
+    with redirect_stdout(io.TextIOWrapper(UnbufferedOutput(100), "utf-8")) as output:
+        run("receive", broker.url, "q", "-n", "1")
+    assert output.buffer.getvalue() == b"a long body\n"
+
+
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_partly_written_message_stays_on_queue(broker, run, is_blocking):
+    run("send", broker.url, "q", "-m", "a long body")
+    with redirect_stdout(io.TextIOWrapper(UnbufferedOutput(4, is_blocking), "utf-8")):
+        assert main(["receive", broker.url, "q", "-n", "1"]) == 1
+    assert broker.queue("q").depth == 1
