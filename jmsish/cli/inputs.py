@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import IO
 
 from jmsish._util.textio import LineTooLongError, TextError, read_lines
@@ -36,7 +37,21 @@ def input_name(path: str) -> str:
 
 def open_input(path: str) -> AbstractContextManager[IO[bytes]]:
     """Open a file for binary reading; "-" means standard input."""
-    return nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb")
+    return _blocking(sys.stdin.buffer) if path == "-" else open(path, "rb")
+
+
+@contextmanager
+def _blocking(stream: IO[bytes]) -> Iterator[IO[bytes]]:
+    """Make reads wait within the block. On an inherited non-blocking pipe, a pause would look like the end."""
+    with ExitStack() as undo:
+        if sys.platform != "win32":
+            # A replacement for sys.stdin may have no descriptor.
+            with suppress(AttributeError, OSError):
+                descriptor = stream.fileno()
+                if not os.get_blocking(descriptor):
+                    os.set_blocking(descriptor, True)
+                    undo.callback(os.set_blocking, descriptor, False)
+        yield stream
 
 
 def input_lines(

@@ -146,3 +146,24 @@ def test_send_reports_empty_lines(broker, tmp_path, capfd, flags, sent, report) 
     path.write_bytes(b'"a"\n\n \n\r\n"b"\n')
     assert main(["send", broker.url, "orders", str(path), *flags]) == 0
     assert (broker.queue("orders").depth, capfd.readouterr().err) == (sent, report)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a non-blocking pipe")
+def test_pause_in_non_blocking_input_is_not_its_end(broker, monkeypatch):
+    read_end, write_end = os.pipe()
+    os.set_blocking(read_end, False)
+
+    class SlowPipe(io.FileIO):
+        def readinto(self, buffer):
+            # The rest arrives only for a reader that would wait for it.
+            if os.get_blocking(read_end) and not writer.closed:
+                writer.write(b"o\n")
+                writer.close()
+            return super().readinto(buffer)
+
+    with io.BufferedReader(SlowPipe(read_end)) as reader, open(write_end, "wb", buffering=0) as writer:
+        writer.write(b"one\ntw")
+        monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=reader))
+        assert main(["send", broker.url, "q"]) == 0
+        assert not os.get_blocking(read_end)
+    assert bodies(broker, "q") == ["one", "two"]
