@@ -97,6 +97,9 @@ def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
     headers = {_header_name(name): str(value) for name, value in headers.items() if value is not None}
     if unknown := headers.keys() - _HEADER_NAMES.values():
         raise ValueError(f'unknown header {min(unknown)!r:.60}: use "properties", or one of {", ".join(HEADERS)}')
+    # Only a saved message has a delivery count. Artemis has seen its duplicate ID, and would silently discard the copy.
+    if "delivery-count" in headers:
+        message._properties.pop("_AMQ_DUPL_ID", None)
     # An envelope shows the default for a message without a priority. Stating it would raise its rank on RabbitMQ.
     if headers.get("priority") == str(DEFAULT_PRIORITY):
         del headers["priority"]

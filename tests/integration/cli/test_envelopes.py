@@ -106,3 +106,15 @@ def test_invalid_group_sequence_is_an_error(broker, run_failing):
     line = b'{"properties": {"JMSXGroupSeq": "first"}, "body": "x"}'
     status, error = run_failing("send", broker.url, "q", "--envelope", stdin=line)
     assert status == 1 and "'first'" in error
+
+
+@pytest.mark.parametrize(("options", "expected"), [((), {}), (("--property=_AMQ_DUPL_ID=8",), {"_AMQ_DUPL_ID": "8"})])
+def test_saved_duplicate_id_is_not_resent(broker, run, options, expected):
+    run("send", broker.url, "q", "-m", "a", "--property=_AMQ_DUPL_ID=7")
+    run("send", broker.url, "copy", "--envelope", *options, stdin=run("browse", broker.url, "q", "--json"))
+    assert json.loads(run("browse", broker.url, "copy", "--json"))["properties"] == expected
+
+
+def test_new_envelope_keeps_duplicate_id(broker, run):
+    run("send", broker.url, "q", "--envelope", stdin='{"body": "a", "properties": {"_AMQ_DUPL_ID": "7"}}')
+    assert json.loads(run("browse", broker.url, "q", "--json"))["properties"] == {"_AMQ_DUPL_ID": "7"}

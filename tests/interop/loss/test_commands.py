@@ -51,3 +51,11 @@ def test_file_arrives_whole(server, tmp_path, size):
     (tmp_path / "file").write_bytes(data)
     assert main(["send", server.url, queue.name, "--file", str(tmp_path / "file")]) == 0
     assert [body or b"" for body in drain_queue(server.url, queue, 1)] == [data]
+
+
+@on_brokers("artemis")
+def test_saved_envelope_is_not_discarded_as_a_duplicate(server, connection, queue, capfd):
+    connection.create_session().create_producer(queue).send("order", properties={"_AMQ_DUPL_ID": "order-1"})
+    assert main(["receive", server.url, queue.name, "-n", "1", "--json"]) == 0
+    assert main(["send", server.url, queue.name, "--envelope", "-m", capfd.readouterr().out]) == 0
+    assert drain_queue(server.url, queue, 1) == ["order"]
