@@ -14,6 +14,7 @@ from jmsish.destination import wire_name
 from jmsish.profiles.table import PROFILES
 
 RESPONSE_SECONDS = 15.0
+_LINK_CHECK_SECONDS = 1.0
 
 
 class ManagementError(CommandError):
@@ -58,9 +59,12 @@ class ManagementClient:
         request.jms_reply_to = jmsish.Queue(link.name)  # the link's name is also its target address
         self._producer.send(request, properties={"operation": operation, "type": entity_type, **properties})
         timeout = None if extra_timeout is None else RESPONSE_SECONDS + extra_timeout
-        response = self._consumer.receive(timeout=timeout)
-        if response is None:
-            raise CommandError(f"the broker's management node did not respond within {timeout} s")
+        while (response := self._consumer.receive(timeout=timeout or _LINK_CHECK_SECONDS)) is None:
+            if timeout is not None:
+                raise CommandError(f"the broker's management node did not respond within {timeout} s")
+            # A failover restores the consumer, but the response is lost with the old link.
+            if self._consumer._core.link is not link:
+                raise CommandError(f"the connection was lost during the {operation} request; its outcome is unknown")
         status = response.get_int_property("statusCode")
         if not 200 <= status < 300:
             raise ManagementError(status, response.get_string_property("statusDescription"))

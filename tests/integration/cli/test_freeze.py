@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 import jmsish
 from jmsish.cli.main import main
+from jmsish.testing import cut
 from tests.support.cli.commands import Run, RunFailing
 from tests.support.platforms import WINDOWS, PythonProcess
 
@@ -188,3 +191,29 @@ def test_interrupted_command_cleans_up_until_the_next_interrupt(broker, url, swi
         assert process.communicate("cleaned\n", timeout=30)[0] == ("" if is_impatient else "cleaned\n")
     assert process.returncode == 130
     assert bound(broker) == {("blue", "k")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_wait_for_another_freeze_lasts_as_long_as_its_connection(
+    broker: jmsish.EmbeddedBroker, url: str, monkeypatch: pytest.MonkeyPatch, is_cut: bool
+) -> None:
+    receive = jmsish.MessageConsumer.receive
+    connection = jmsish.connect(f"failover:({url})")
+    calls = itertools.count()
+
+    def receive_until_thaw(consumer: jmsish.MessageConsumer, timeout: float | None) -> jmsish.Message | None:
+        if next(calls) == 0:
+            assert receive(consumer, 0.01) is None
+            if is_cut:
+                cut(connection)
+            other_freeze.close()
+            if timeout is not None:
+                return None
+        return receive(consumer, timeout)
+
+    monkeypatch.setattr(jmsish.MessageConsumer, "receive", receive_until_thaw)
+    monkeypatch.setattr(jmsish, "connect", lambda *args, **options: connection)
+    with ExitStack() as other_freeze:
+        other_freeze.enter_context(broker.freeze("orders"))
+        assert main(["freeze", url, "orders", *LONG_HOLD, *python("")]) == (1 if is_cut else 0)
