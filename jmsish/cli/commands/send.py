@@ -130,6 +130,7 @@ def send_all(
     An error says how many were sent, so that a retry can skip them.
     """
     producer = session.create_producer(target)
+    timeout = session._core.connection.options.send_timeout
     count = confirmed = empty_lines = 0
     try:
         for count, outgoing in enumerate(messages, 1):
@@ -137,7 +138,7 @@ def send_all(
                 options = apply_headers(outgoing.message, outgoing.headers | headers)
                 options.update(properties=properties, stream=outgoing.stream)
                 if not session.transacted and options.get("delivery_mode") == jmsish.DeliveryMode.NON_PERSISTENT:
-                    send_confirmed(producer, outgoing.message, arguments.timeout, **options)
+                    send_confirmed(producer, outgoing.message, timeout, **options)
                 else:
                     producer.send(outgoing.message, **options)
             except FAILURES as error:

@@ -5,6 +5,7 @@ import re
 import pytest
 
 import jmsish
+from jmsish.cli.main import main
 from tests.support.app import run_until
 from tests.support.cli.commands import bodies
 
@@ -148,3 +149,10 @@ def test_command_works_with_a_client_id(broker, environments, run, command):
     words = command.replace("URL", "PLAIN?jms.clientID=me").replace("PLAIN", broker.url).split()
     assert "FAIL" not in run(*words, stdin='{"remove": [["orders", "k"]]}')
     assert not broker.subscriptions()
+
+
+def test_send_timeout_bounds_non_persistent_send(broker):
+    url = f"{broker.listen().url}?jms.send_timeout=0.3&jms.close_timeout=0.1"
+    with broker.declare_exchange("news", "topic").freeze(max_hold=10):
+        status = main(["send", url, "topic://news", "-m", "a", "--header", "delivery-mode=non-persistent"])
+    assert status == 1
