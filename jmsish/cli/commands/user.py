@@ -79,6 +79,8 @@ def _set_password(arguments: argparse.Namespace, *, new: bool) -> int:
     with edit_users(arguments.file) as users:
         if new:
             _require_absent(users, arguments)
+        else:
+            _require_present(users, arguments)
         existing = users.get(arguments.name)
         users[arguments.name] = User(None, user.keys, existing.certificate if existing is not None else None)
     print(f"{'added' if new else 'updated'} {printable(arguments.name)} in {arguments.file}")

@@ -247,3 +247,19 @@ def test_password_precedence(
     url = "amqp://alice:of-the-url@localhost"
     parsed = build_parser().parse_args(["doctor", url, *arguments])
     assert parse_target(url, connection_options(parsed)).password == password
+
+
+@pytest.mark.slow
+def test_passwd_does_not_restore_user_removed_at_its_prompt(
+    tmp_path: Path, run: Run, run_failing: RunFailing, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "users.toml"
+    run("user", "add", str(path), "alice", *FAST_HASH, stdin="secret\n")
+
+    def remove_and_answer(*, twice: bool) -> str:
+        run("user", "remove", str(path), "alice")
+        return "other"
+
+    monkeypatch.setattr("jmsish.cli.commands.user.ask_password", remove_and_answer)
+    assert "has no user" in run_failing("user", "passwd", str(path), "alice", *FAST_HASH)[1]
+    assert parse_users(path.read_text()) == {}
