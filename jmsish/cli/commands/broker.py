@@ -113,6 +113,8 @@ def run(arguments: argparse.Namespace) -> int:
         if not config.listeners or arguments.host is not None or arguments.port is not None:
             tcp_port = DEFAULT_PORT if arguments.port is None else arguments.port
             broker.listen(arguments.host or "127.0.0.1", tcp_port, **tls)
+        elif arguments.cert is not None and arguments.ws_port is None:
+            print_error("the TLS flags have no effect on the configuration's [[listeners]]; set TLS there")
         if arguments.ws_port is not None:
             broker.listen(arguments.host or "127.0.0.1", arguments.ws_port, protocol="ws", **tls)
         resources.enter_context(serve_http(arguments.http, broker))

@@ -186,3 +186,12 @@ def test_websocket_port(start: Start) -> None:
     assert [url.partition(":")[0] for url in urls] == ["amqp", "amqpws"]
     with jmsish.connect(urls[1]) as connection, connection.create_session() as session:
         session.create_producer(session.create_queue("orders")).send("one")
+
+
+@pytest.mark.slow
+def test_unused_tls_flags_are_reported(start: Start, tmp_path: Path) -> None:
+    config = tmp_path / "broker.toml"
+    config.write_text("[[listeners]]\nport = 0\n")
+    process = start("broker", "--config", str(config), "--cert", "server.pem")
+    assert process.stderr is not None
+    assert "the TLS flags have no effect" in process.stderr.readline()
