@@ -135,6 +135,18 @@ def create_retry(
     return OutgoingMessage(delay_queue or queue, retry, options)
 
 
+def narrow_composite(queue: Destination, message: Message) -> Destination:
+    """Return the member of a composite queue to which a message was sent, or else the queue itself.
+
+    ActiveMQ Classic gives a send to ``a,b`` to both queues, so their listener would get a delayed copy twice.
+    """
+    members = [name.strip().removeprefix("queue://") for name in queue.name.partition("?")[0].split(",")]
+    origin = message.jms_destination
+    if len(members) > 1 and origin is not None and not origin.is_topic and origin.name in members:
+        return origin
+    return queue
+
+
 def read_retry(message: Message, queue: Destination) -> Retry | None:
     """Return what ``create_retry`` recorded for this queue, if anything."""
     if not bookkeeping.is_retry(message, queue):

@@ -16,6 +16,7 @@ from jmsish.app.dead_letters import (
     create_error_reply,
     create_retry,
     default_dead_letter_queue,
+    narrow_composite,
     read_retry,
 )
 from jmsish.app.handlers import create_reply
@@ -453,9 +454,10 @@ class Job:
                 delay = self.listener.policy.delay(self.progress.attempts)
                 delay_queue = declarer.route_retry(queue, delay)
             now = connection.wall_milliseconds()
-            self.replacement = [
-                create_retry(self.message, queue, self.progress.attempts, delay, now, delay_queue=delay_queue)
-            ]
+            retry = create_retry(self.message, queue, self.progress.attempts, delay, now, delay_queue=delay_queue)
+            if connection.profile.name == "activemq":
+                retry = retry._replace(destination=narrow_composite(queue, self.message))
+            self.replacement = [retry]
         else:
             self.replacement = self._create_dead_letters(decision)
         self.removal = decision

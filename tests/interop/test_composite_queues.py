@@ -1,0 +1,38 @@
+"""A listener on a name with a comma, which only ActiveMQ Classic takes for a list of queues."""
+
+import pytest
+
+import jmsish
+from tests.interop.support import drain_queue, on_brokers, slow, wait_until
+from tests.support.cli.subscriptions import unique
+
+
+def fail_twice(url, source, target):
+    """Send a message whose third attempt succeeds. Return the number and the queue of each attempt."""
+    attempts = []
+    worker = jmsish.Worker(url)
+
+    @worker.listener(source, retry="requeue", backoff=0, dead_letter=unique("dead"))
+    def handle(message, context):
+        attempts.append((context.attempt, message.jms_destination.name))
+        if context.attempt < 3:
+            raise ValueError("not yet")
+
+    with worker, jmsish.JMSTemplate(url) as jms:
+        jms.send(target, "order")
+        wait_until(lambda: worker.health.processed, "the third attempt")
+    return attempts
+
+
+@on_brokers("classic")
+@pytest.mark.parametrize("pattern", ["{},{}", *slow("{}, queue://{}?consumer.priority=1")])
+def test_delayed_copy_returns_only_to_its_own_queue(server, pattern):
+    other = unique("other")
+    own = unique("own")
+    assert fail_twice(server.url, pattern.format(other, own), own) == [(1, own), (2, own), (3, own)]
+    assert drain_queue(server.url, jmsish.Queue(other), 0) == []
+
+
+def test_comma_is_part_of_the_name_on_the_bundled_broker():
+    with jmsish.EmbeddedBroker() as broker:
+        assert fail_twice(broker.url, "a,b", "a,b") == [(1, "a,b"), (2, "a,b"), (3, "a,b")]
