@@ -121,3 +121,15 @@ def test_worker_command_refuses_processes_on_a_stream(server, queue, tmp_path):
         assert command.wait() == 1
     assert "use concurrency=1 and one process" in command.log
     assert not (tmp_path / "handled").exists()
+
+
+@streams
+def test_two_consumers_in_one_session_each_get_every_message(server, queue):
+    publish(server, queue, range(60))
+    with jmsish.connect(server.url, rabbitmq_stream_offset="first") as connection:
+        session = connection.create_session()
+        first = session.create_consumer(queue)
+        take(first, 40)
+        second = session.create_consumer(queue)
+        assert numbers(take(second, 60)) == list(range(60))
+        assert numbers(take(first, 20)) == list(range(40, 60))

@@ -63,3 +63,14 @@ def test_a_message_that_arrived_but_was_never_received_is_not_skipped():
 def test_before_any_message_the_option_applies_again(start, expected):
     _, _, consumer = open_stream(AcknowledgeMode.AUTO, rabbitmq_stream_offset=start)
     assert start_after(consumer, rabbitmq_stream_offset=start) == expected
+
+
+def test_a_second_consumer_in_the_session_leaves_the_first_its_unread_messages():
+    peer, session, consumer = open_stream(AcknowledgeMode.AUTO)
+    publish(peer, range(30))
+    peer.receive(consumer, 20)
+    peer.pump()
+    unread = list(consumer.buffer)
+    assert unread
+    peer.consumer(session)
+    assert list(consumer.buffer) == unread

@@ -59,6 +59,8 @@ class AvoidReleases(Requeue):
 
     def on_attached(self, link: Link) -> None:
         self.reads_stream = is_stream(link)
+        # A stream never sends a released message again.
+        self.keeps_buffer = self.reads_stream
         if self.reads_stream:
             self.consumer.resume_point = self.consumer.resume_point or StreamPosition()
             self.inspects_arrivals = True
