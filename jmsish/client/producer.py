@@ -223,6 +223,8 @@ class ClientProducer(LinkOwner):
 
     def wait_for_credit(self, deadline: float | None) -> Procedure[None]:
         """Wait until the link gets credit or is replaced."""
+        if not self.has_own_link:
+            raise _lost_relay_error()
         self.send_waiter = StepFuture()
         if self.credit_timeout is not None:
             deadline = self.session.connection.now + self.credit_timeout
@@ -327,6 +329,9 @@ class ClientProducer(LinkOwner):
         self.has_own_link |= has_full_relay and self._relays_topics and not connection.provisioner.provides_targets
         if not self.has_own_link:
             self.on_link_accepted()
+            # After a failover, sends may be waiting for the kind of link that the previous broker allowed.
+            self._fail_resends(_lost_relay_error())
+            self.wake_sender()
             return
         self._converts_bodies = connection.vendor.needs_data_body
         address = self.reattach_policy.redirect_address or self.address
@@ -538,6 +543,11 @@ class ClientProducer(LinkOwner):
             self.fail_sends(error)
         self._fail_resends(_closed_before_resend())
         self._start_closing()
+
+
+def _lost_relay_error() -> JMSError:
+    text = "the connection was restored to a broker that needs another link for this message: send it again"
+    return ConnectionLostError(text, scope="link")
 
 
 def _closed_before_resend() -> JMSError:

@@ -436,6 +436,8 @@ class TransactionController:
     def _on_declare_outcome(self, declaring: Future[Any], outcome: object) -> None:
         if self.declaring is not declaring or self._state != DECLARING:
             return  # Another call has handled the outcome, or the link has been lost since.
+        if self.loss is not None:
+            return  # The rest of the lost work must stay out of this transaction. `wait_declared` takes it up later.
         if not isinstance(outcome, Declared):
             self._reset()
             raise _command_error(JMSError, "the broker refused to declare a transaction", outcome)
