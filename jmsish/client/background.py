@@ -6,7 +6,6 @@ import logging
 from concurrent.futures import Future
 from typing import Any
 
-from jmsish._util.real_time_deadline import RealTimeDeadline
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure
 from jmsish.errors import JMSError, OperationTimeoutError
@@ -37,7 +36,7 @@ class BackgroundProcedure:
             self._give_up_at = self._connection.request_deadline()
         try:
             self._take_steps()
-            if not self._has_passed(self._give_up_at):
+            if not self._connection.has_passed(self._give_up_at):
                 return
             _log.warning("the broker has not answered a request that an unfinished call left behind")
             self._procedure.close()
@@ -53,12 +52,7 @@ class BackgroundProcedure:
             self._wait = next(procedure)
         while True:
             future, deadline = self._wait
-            if not (future.done() or self._has_passed(deadline)):
+            if not (future.done() or self._connection.has_passed(deadline)):
                 return
             error = future.exception() if future.done() else OperationTimeoutError("the broker did not respond")
             self._wait = procedure.send(future.result()) if error is None else procedure.throw(error)
-
-    def _has_passed(self, deadline: float | None) -> bool:
-        connection = self._connection
-        now = connection.now - connection.clock_offset if type(deadline) is RealTimeDeadline else connection.now
-        return deadline is not None and now >= deadline

@@ -301,6 +301,10 @@ class ClientConnection:
         timeout = self.options.send_timeout
         return None if timeout is None else self.now + timeout
 
+    def has_passed(self, deadline: float | None) -> bool:
+        now = self.now - self.clock_offset if type(deadline) is RealTimeDeadline else self.now
+        return deadline is not None and now >= deadline
+
     def _real_time_deadline(self, timeout: float | None) -> float | None:
         """Return a deadline that ignores a virtual clock, because advancing one does not make the broker faster."""
         deadline = self._deadline(timeout)

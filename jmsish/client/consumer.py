@@ -552,8 +552,13 @@ class ClientConsumer(LinkOwner):
                     return None
                 continue
             if connection.started:
-                if self.buffer and (delivery := self._deliver_next(read)) is not None:
-                    return delivery
+                if self.buffer:
+                    if (delivery := self._deliver_next(read)) is not None:
+                        return delivery
+                    # No wait would time out if a discarded message always came back at once.
+                    if wait and not (self.buffer or connection.offline) and connection.has_passed(deadline):
+                        wait = False
+                        has_timed_out = True
                 if session.shared_sources:
                     yield from self._release_idle_siblings()
                 order = session.deliveries.order
@@ -680,6 +685,7 @@ class ClientConsumer(LinkOwner):
         be discarded, for example because it had expired.
         """
         session = self.session
+        limit = deadline or session.connection.request_deadline()
         try:
             while (yield from self.fetch(deadline)):
                 # The transaction may have ended during the drain.
@@ -692,6 +698,8 @@ class ClientConsumer(LinkOwner):
                     return delivery
                 if self.buffer:
                     yield from self.restore_order(deadline)
+                elif session.connection.has_passed(limit):
+                    raise OperationTimeoutError(f"{self.label}: every message that arrived in time had to be discarded")
             return None
         finally:
             self.replenish()
