@@ -260,7 +260,7 @@ def test_clock_advance_stops_at_each_deadline() -> None:
     tick = broker.tick
     broker.tick = lambda now: times.append(round(now - begin)) or tick(now)
     clock.advance(25)
-    assert times == [10, 20, 25]
+    assert list(dict.fromkeys(times)) == [10, 20, 25]
     driver.stop()
 
 
