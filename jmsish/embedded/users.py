@@ -23,6 +23,7 @@ class UsersFile:
         self._path = path
         self._on_load = on_load
         self._watcher = FileWatcher(path or None)
+        self._is_unreadable = False
         self.reload()
 
     def reload(self) -> None:
@@ -30,10 +31,12 @@ class UsersFile:
         if not self._path:
             return
         self._watcher.changed()
+        self._is_unreadable = False
         try:
             users = parse_users(decode_text(read_file(self._path), legacy=False))
             mode = stat.S_IMODE(os.stat(self._path).st_mode)
         except OSError as error:
+            self._is_unreadable = True
             raise ValueError(f"users_file {self._path!r}: {error.strerror or error}") from error
         except ValueError as error:
             raise ValueError(f"users_file {self._path!r}: {error}") from None
@@ -43,11 +46,14 @@ class UsersFile:
 
     def refresh(self) -> None:
         """Reload the file if it has changed. If it is invalid, log a warning and keep the previous users."""
-        if not self._watcher.changed():
+        has_changed = self._watcher.changed()
+        # A read can succeed later without any change to the file, as after a shortage of descriptors or a chown.
+        if not (has_changed or self._is_unreadable):
             return
         try:
             self.reload()
         except ValueError as error:
-            _log.warning("keeping the previous users: %s", error)
+            if has_changed or not self._is_unreadable:
+                _log.warning("keeping the previous users: %s", error)
         else:
             _log.info("reloaded the users file %s", self._path)
