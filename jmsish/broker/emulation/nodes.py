@@ -46,7 +46,11 @@ class EmulatedNodes(NodeRegistry):
         if isinstance(name, str):
             defaults, standard = asdict(self._default_settings(name)), asdict(DEFAULT_SETTINGS)
             settings = {**{key: value for key, value in defaults.items() if value != standard[key]}, **settings}
-        return super().declare(name, settings)
+        queue = super().declare(name, settings)
+        # `_create` takes settings that equal the bundled broker's defaults for omitted ones.
+        if QueueSettings(**settings) == DEFAULT_SETTINGS and queue.settings != DEFAULT_SETTINGS:
+            queue.change(DEFAULT_SETTINGS)
+        return queue
 
     def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
         if settings == DEFAULT_SETTINGS and owner is None and not name.startswith((TEMPORARY, SUBSCRIPTION)):

@@ -123,7 +123,8 @@ class Emulation:
         """Raise ``Rejection`` if an annotation, property or filter name has a prefix in ``unsupported_extensions``."""
         for name in map(str, names):
             for prefix, feature in self.unsupported_extensions.items():
-                if name.startswith(prefix):
+                # A prefix does not end inside a word: "x-ccy" is not "x-cc".
+                if name.startswith(prefix) and not (prefix[-1].isalnum() and name[len(prefix) :][:1].isalnum()):
                     raise self.unsupported(f"{feature} ({name})")
 
 

@@ -14,6 +14,7 @@ from urllib.parse import unquote
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import TEMPORARY
+from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.emulation.rabbitmq_dead_letters import DeadLetterRouter
@@ -35,7 +36,14 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.permissions import PERMISSIVE, Permissions
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.server.connection import ServerConnection
-from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, PRECONDITION_FAILED
+from jmsish.codec.conditions import (
+    DECODE_ERROR,
+    INVALID_FIELD,
+    NOT_FOUND,
+    NOT_IMPLEMENTED,
+    PRECONDITION_FAILED,
+    UNAUTHORIZED_ACCESS,
+)
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.message.sections import sort_sections
 from jmsish.codec.states import RELEASED, AmqpError, Modified
@@ -48,6 +56,7 @@ _SETTLED: Final = 1
 """The sender settle mode in which messages are sent pre-settled."""
 _CHARACTER: Final = r"(?:[A-Za-z0-9!$&'()*+,.:;=@_~-]|%[0-9A-Fa-f]{2})"
 """A character of a path segment (RFC 3986, 3.3)."""
+_ENCODED_HASH: Final = re.compile(r"(?<=[./])%23(?![^.])")
 _VERSION_2: Final = re.compile(
     rf"/queues/{_CHARACTER}+|/exchanges/(?!amq\.default(?:/|$)){_CHARACTER}+(?:/{_CHARACTER}*)?"
 )
@@ -61,14 +70,27 @@ class RabbitMQ3Nodes(EmulatedNodes):
             case [name] | ["", "queue", name] | ["", "amq", "queue", name]:
                 return super().resolve(name, QUEUE, permissions)
             case ["", "topic", key]:
+                self._check_wildcards(address, permissions)
                 return Topic(self.exchanges.topic, key)
             case ["", "exchange", name, key]:
-                return self._resolve_exchange(name, key)
+                topic = self._resolve_exchange(name, key)
+                if topic.exchange.type == TOPIC:
+                    self._check_wildcards(address, permissions)
+                return topic
             case ["", "exchange", name]:  # The subject of a sent message is its routing key.
                 return self._resolve_exchange(name, "" if self.is_resolving_source else None)
             case ["", "queue"]:
                 raise self.emulation.unsupported("the address '/queue', which routes by subject")
         raise Rejection(INVALID_FIELD, f"unknown_destination: {address!r}")
+
+    def _check_wildcards(self, address: str, permissions: Permissions) -> None:
+        """Refuse an encoded ``#`` that the policy has taken for any one word, unless it allows several words there."""
+        if not self.is_resolving_source:
+            return
+        one_word = _ENCODED_HASH.sub("*", address)
+        several_words = _ENCODED_HASH.sub("*.#", address)
+        if permissions.sources(one_word) and not permissions.sources(several_words):
+            raise Rejection(UNAUTHORIZED_ACCESS, f"receiving from every topic of {unquote(address)!r} is not permitted")
 
     def _resolve_exchange(self, name: str, key: str | None = "") -> Topic:
         exchange = self.exchanges.get(name)
