@@ -103,8 +103,9 @@ class RouterNetwork:
         self._check(limits or {}, routes or {}, configs or {})
         number = next(_networks)
         options = {} if clock is None else {"clock": clock}
+        prefixes = tuple(multicast)
         for name, config in self._configs.items():
-            self._configure(name, config, limits or {}, routes or {}, tuple(multicast))
+            self._configure(name, config, limits or {}, routes or {}, prefixes)
         self._logins: dict[tuple[str, str], str] = {}
         for initiator, acceptor in self._pairs:
             self._add_account(initiator, acceptor)
