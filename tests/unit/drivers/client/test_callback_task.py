@@ -76,3 +76,15 @@ def test_finish_in_detached_task_waits_for_later_callbacks() -> None:
         assert events == ["called", "finished"]
 
     run_scenario(scenario)
+
+
+def test_base_exception_in_a_callback_does_not_hold_up_the_next() -> None:
+    def fail() -> None:
+        raise BaseException
+
+    async def scenario(callbacks: CallbackTask) -> None:
+        called = asyncio.Event()
+        callbacks.take([(fail, ()), (called.set, ())])
+        assert await called.wait()
+
+    run_scenario(scenario)
