@@ -101,13 +101,10 @@ class RequeueOperation:
 
     def _finish_unattended(self) -> Procedure[None]:
         session = self._session
-        discharge = None if session.controller is None else session.controller.last_discharge
         try:
             for consumer in self._consumers:
                 yield from _finish_drain(consumer)
-            # Credit could otherwise fetch the released messages before the rolled-back ones are in the queue.
-            if discharge is not None and not discharge.done():
-                yield discharge, None
+            yield from _wait_for_discharge(session)
             yield from self.confirm_drains(None)
         finally:
             self.release_unread()
@@ -157,6 +154,13 @@ def _can_go_on_unattended(consumer: ClientConsumer) -> bool:
     return not consumer.closed or bool(consumer.unsettled or consumer.in_transaction)
 
 
+def _wait_for_discharge(session: ClientSession) -> Procedure[None]:
+    """Keep credit from fetching released messages before the rolled-back ones are in their queue."""
+    controller = session.controller
+    while controller is not None and controller.last_discharge is not None and not controller.last_discharge.done():
+        yield controller.last_discharge, None
+
+
 def _finish_drain(consumer: ClientConsumer) -> Procedure[None]:
     drain = consumer.drain
     if drain.future is not None:
@@ -173,6 +177,7 @@ def _run_unattended(session: ClientSession, consumers: list[ClientConsumer], res
         session.unattended_drains.update(dict.fromkeys(consumers, pause))
         try:
             yield from rest
+            yield from _wait_for_discharge(session)  # A rollback can join an unattended drain at any time.
         finally:
             for consumer in consumers:
                 session.unattended_drains.pop(consumer, None)

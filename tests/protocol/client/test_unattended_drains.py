@@ -70,3 +70,18 @@ def test_close_that_ends_in_its_drain_writes_the_rollback(peer):
     with pytest.raises(KeyboardInterrupt):
         close.throw(KeyboardInterrupt())
     assert peer.take_log()[-2:] == ["rollback", "end"]
+
+
+def test_drain_that_a_rollback_joins_grants_no_credit_before_its_response():
+    peer = Peer(cancel_on_commit="always")
+    consumer = peer.consumer(peer.session())
+    peer.enqueue(2)
+    peer.receive(consumer, 1)
+    peer.take_log()
+    peer.answer = None
+    commit = consumer.session.commit()
+    next(commit)
+    with pytest.raises(KeyboardInterrupt):
+        commit.throw(KeyboardInterrupt())
+    consumer.session.roll_back_nowait()
+    assert peer.take_log() == ["drain", "released 1", "rollback", "declare"]
