@@ -62,8 +62,8 @@ class BaseTracedProducer(BaseProducer):
     def _keeping_reusable(self, body: Any) -> AbstractContextManager[None]:
         """Return a block after which the caller's message has no part of the context that could go stale."""
         uses_properties = telemetry_of(self._core.session.connection).inject == "properties"
-        # A message whose properties are read-only is copied for the send.
-        if uses_properties and is_message(body) and not body._locked_properties:
+        # A foreign message, or one whose properties are read-only, is copied for the send.
+        if uses_properties and isinstance(body, Message) and not body._locked_properties:
             return carrier.restoring_optional_fields(body)
         return nullcontext()
 
@@ -91,7 +91,7 @@ class BaseTracedProducer(BaseProducer):
             span.set_attribute("messaging.message.conversation_id", str(body.jms_correlation_id))
         if telemetry_of(self._core.session.connection).inject == "properties":
             # A forwarded message keeps its annotations, and consumers read those first.
-            return carrier.annotate(payload) if is_message(body) and carrier.is_annotated(body) else payload
+            return carrier.annotate(payload) if isinstance(body, Message) and carrier.is_annotated(body) else payload
         return carrier.annotate(payload)
 
 

@@ -1,5 +1,7 @@
 """A message that is sent again with ``inject="properties"`` carries the context of its latest send."""
 
+from types import SimpleNamespace
+
 import pytest
 from opentelemetry import baggage, context, trace
 
@@ -46,3 +48,8 @@ def test_forwarded_annotations_name_the_latest_send(broker, session, recorder):
     session.create_producer("second").send(session.create_consumer("first").receive(30))
     sent = trace.get_current_span(otel.context_of(session.create_consumer("second").receive(30)))
     assert sent.get_span_context().span_id == recorder.span("send second").context.span_id
+
+
+def test_foreign_message_gets_the_context(broker, session):
+    session.create_producer("q").send(SimpleNamespace(body="a", jms_correlation_id="c"))
+    assert "traceparent" in next(broker.queue("q").messages()).properties
