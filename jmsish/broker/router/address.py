@@ -170,6 +170,8 @@ class Address:
             if branch.waiting and self._send_next(branch):
                 moved += 1
                 if branch.waiting:
+                    # Move the sender to the back, or it would also be the first to get the next credit.
+                    self._backlogged[branch] = self._backlogged.pop(branch, None)
                     branch.is_ready = True
                     ready.append(branch)
                     continue
@@ -198,12 +200,21 @@ class Address:
     def _send_next(self, branch: Branch) -> bool:
         message = branch.waiting[0]
         targets = self._multicast_targets(branch, message) if self.is_multicast else self._nearest_target(branch)
+        if self.is_multicast and branch.origin is not None:
+            # Two large messages can each occupy a receiver on one router, and wait for the other's on another. Reading
+            # the one that waits here lets it finish elsewhere.
+            message.keep_reading(not targets and self._is_streaming_for_other(branch))
         if not targets:
             return False
         branch.waiting.popleft()
         self.deliveries_out += len(targets)
         message.start(targets)
         return True
+
+    def _is_streaming_for_other(self, branch: Branch) -> bool:
+        """Return whether a local receiver is in the middle of another sender's large message."""
+        copies = (egress.streaming for egress in self.receivers)
+        return any(copy is not None and copy.message.sender is not branch for copy in copies)
 
     def _nearest_target(self, branch: Branch) -> list[Egress]:
         """Choose round-robin among the nearest outgoing links that can send now, and return a list of one or none.

@@ -70,6 +70,11 @@ class Egress:
         """The copy that is being streamed."""
         self.stopped = False
 
+    @property
+    def is_mobile(self) -> bool:
+        """Whether the link leads to receivers that senders share, as opposed to being part of a link route."""
+        return self.is_local or self.branch is not None
+
     # --- sending
 
     @property

@@ -114,6 +114,7 @@ class ForwardedMessage:
     """An incoming message and its outgoing copies."""
 
     __slots__ = (
+        "_keeps_reading",
         "_remainder",
         "_validator",
         "copies",
@@ -136,6 +137,7 @@ class ForwardedMessage:
         """Whether all copies have been given the last chunk of a streamed message."""
         self.incoming: IncomingStream | None = None
         """The received data of a streamed message, or None if the message arrived complete."""
+        self._keeps_reading = False
         self._remainder = _EMPTY
         self._validator: SectionValidator | None = None
         delivery.context = self
@@ -145,6 +147,14 @@ class ForwardedMessage:
             self.incoming = delivery.stream = IncomingStream(delivery, parts)
 
     # --- sending
+
+    def keep_reading(self, enabled: bool) -> None:
+        """Set whether the sender's session window stays open, however much unread data the session holds."""
+        enabled = enabled and not self.finished
+        if enabled != self._keeps_reading:
+            self._keeps_reading = enabled
+            self.delivery.link.session.set_waiting(enabled)
+            self.sender.data_consumed()
 
     def start(self, egresses: Sequence[Egress]) -> None:
         """Start sending on the given links."""
@@ -162,6 +172,8 @@ class ForwardedMessage:
 
     def pump(self) -> None:
         """Forward the received chunks of a streamed message while every copy can take them."""
+        if self.copies:
+            self.keep_reading(False)
         # The engine sets `oversize` and `aborted` before the corresponding event is handled.
         while not (self.finished or self.fully_sent or self.delivery.oversize or self.delivery.aborted):
             copies = [copy for copy in self.copies if not copy.ended]
@@ -183,6 +195,8 @@ class ForwardedMessage:
                 )
                 return
             if part is None:
+                # The session's unread messages may be waiting for the receiver that this one occupies.
+                self.keep_reading(copies[0].egress.is_mobile)
                 return
             for copy in copies:
                 if copy.stream is not None:
@@ -323,6 +337,7 @@ class ForwardedMessage:
         if self.finished:
             return
         self.finished = True
+        self.keep_reading(False)
         if self.incoming is not None:
             self.incoming.drop()
             self.sender.data_consumed()
@@ -334,6 +349,7 @@ class ForwardedMessage:
         if self.finished:
             return
         self.finished = True
+        self.keep_reading(False)
         if self.incoming is not None:
             self.incoming.drop()
         self._break_cycles()
