@@ -46,7 +46,7 @@ from jmsish.broker.router.routing_table import ROUTER, RoutingLoopError, join_ke
 from jmsish.broker.server.base_connection import BaseConnection
 from jmsish.codec.conditions import CONNECTION_FORCED, RESOURCE_LIMIT_EXCEEDED, EngineStateError
 from jmsish.codec.states import AmqpError, TransactionalState
-from jmsish.codec.termini import Coordinator, Source, Target
+from jmsish.codec.termini import Coordinator, Source, Target, Terminus
 from jmsish.engine import events
 from jmsish.engine.endpoint import LOCAL_CLOSE
 
@@ -431,6 +431,16 @@ class RouterConnection(BaseConnection):
             link.refuse(rejection.error)
             return
         link.session.context.append(link.context)
+
+    def authorize_lookup(self, link: Link, source: Terminus | None) -> AmqpError | None:
+        """Return an error if the client may not receive from the source that the broker found for a link's name."""
+        if self.is_neighbour or not isinstance(source, Source) or source.address is None:
+            return None
+        if self.permissions.may_receive_from(source.address):
+            return None
+        denied = LinkDenied(f"not permitted to receive from {source.address!r}")
+        record_link_denied(self, link, denied)
+        return denied.error
 
     def _detached(self, link: Link, closed: bool, error: AmqpError | None) -> None:
         endpoint: LinkEndpoint | None = link.context

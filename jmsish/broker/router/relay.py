@@ -638,6 +638,11 @@ class RelayLink:
             return
         if (far.remote_target if far.is_sender else far.remote_source) is None and not self._is_lookup:
             return  # The link was rejected; a detach with the reason follows.
+        if self._is_lookup and (error := near.context.connection.authorize_lookup(near, far.remote_source)):
+            # A closing detach would delete the subscription.
+            far.detach(closed=False)
+            self.fail(error)
+            return
         near.snd_settle_mode, near.rcv_settle_mode = far.remote_snd_settle_mode, far.remote_rcv_settle_mode
         limits = [limit for limit in (far.remote_max_message_size, near.max_message_size) if limit]
         near.attach(
