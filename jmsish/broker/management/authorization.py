@@ -29,6 +29,12 @@ def check_targets(connection: ManagedConnection | None, addresses: Iterable[str]
             raise _forbidden(connection, f"to route messages to {address!r}", "send there")
 
 
+def check_may_bind(connection: ManagedConnection | None) -> None:
+    """Require ``may_bind`` for the binding changes of an operation that does not otherwise need it."""
+    if connection is not None and not connection.permissions.may_bind:
+        raise _forbidden(connection, "to change bindings", "bind (needs may_bind)")
+
+
 def check_binding(connection: ManagedConnection | None, exchange: Exchange, key: str, target: str) -> None:
     """Require permission to receive from the exchange with this binding key, and to send to the bound ``target``."""
     if connection is None or connection.permissions.may_administer:

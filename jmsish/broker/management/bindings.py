@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from jmsish.broker.config.bindings import EXCHANGE, QUEUE, parse_binding
 from jmsish.broker.config.suggestions import suggest_name
 from jmsish.broker.exchanges.bindings import ActiveBinding, target_id
-from jmsish.broker.management.authorization import check_binding
+from jmsish.broker.management.authorization import check_binding, check_may_bind
 from jmsish.broker.management.exchanges import EXCHANGE_PREFIX, BindingEntity, ExchangeEntity, split_binding_identity
 from jmsish.broker.management.leases import staged_changes
 from jmsish.broker.management.request import (
@@ -328,6 +328,8 @@ def stage_thaw_changes(changes: Sequence[ChangeSet], context: RequestContext) ->
     context.check_arguments("add", "remove", "lease")
     by_exchange = {staged.exchange.name: staged for staged in changes}
     add, remove = _parse_changes(context)
+    if add or remove:
+        check_may_bind(context.connection)
     for items, stage in ((remove, _stage_unbind), (add, partial(_stage_bind, connection=context.connection))):
         for item in items:
             name = item.exchange

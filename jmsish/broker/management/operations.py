@@ -24,6 +24,7 @@ from jmsish.broker.management.entities import (
     QueueEntity,
     SubscriptionEntity,
     TopicEntity,
+    coerce,
 )
 from jmsish.broker.management.exchanges import BindingEntity, ExchangeEntity
 from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
@@ -395,7 +396,7 @@ def _requested_attributes(body: Any) -> tuple[str, ...]:
 
 
 def _read_count(request: Request, name: str, default: int) -> int:
-    value = request.properties.get(name, default)
+    value = coerce(request.properties.get(name, default), int)
     if isinstance(value, bool) or not isinstance(value, int) or value < 0:
         raise ManagementError(BAD_REQUEST, f"{name} must be a whole number, 0 or more, not {value!r}")
     return int(value)
