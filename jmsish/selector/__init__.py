@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING
 
 from jmsish.selector.ast import collect_identifiers
 from jmsish.selector.compiler import Lookup, compile_selector
+from jmsish.selector.errors import ParseError
+from jmsish.selector.lexer import DEPTH_LIMIT
 from jmsish.selector.names import look_up
 from jmsish.selector.parser import parse
 
@@ -57,7 +59,12 @@ class Selector:
         tree = parse(text)
         self.text = text
         self.identifiers = collect_identifiers(tree)
-        self.select = compile_selector(tree)
+        try:
+            self.select = compile_selector(tree)
+        except RecursionError:
+            # The lexer's count misses a NOT that encloses a comparison, as in NOT a = (...).
+            error = ParseError(f"the expression is nested deeper than {DEPTH_LIMIT} levels", 0)
+            raise error.to_public_error(text) from None
 
     @classmethod
     def parse(cls, text: str | None) -> Selector | None:

@@ -289,3 +289,8 @@ def test_selectors_are_values() -> None:
     assert Selector("a = 1") != "a = 1"
     assert len({Selector("a = 1"), Selector("a = 1"), Selector("a  = 1")}) == 2
     assert repr(Selector("a = '1'")) == """Selector("a = '1'")"""
+
+
+def test_negations_around_nested_comparisons_cannot_overflow_the_stack() -> None:
+    with pytest.raises(InvalidSelectorError, match="nested deeper"):
+        Selector(("NOT " * 50 + "a = (") * 40 + "b" + ")" * 40)
