@@ -375,11 +375,16 @@ class Ingress(IncomingEndpoint):
         self.connection.schedule_output()
 
     def finished(self) -> None:
-        """Count one message as no longer in flight, and replenish the credit when half of ``_window`` is unused."""
+        """Count one message as no longer in flight, and replenish the credit if it is spent or half a window short."""
         self.in_flight -= 1
-        link = self.link
-        window = self._window
-        if self._credit == OPEN and not self.ended and window - self.in_flight - link.credit >= window // 2:
+        self._replenish()
+
+    def _replenish(self) -> None:
+        credit = self.link.credit
+        unused = self._window - self.in_flight - credit
+        # A receiver that acknowledges in large batches finishes no message until the sender has sent more.
+        threshold = self._window // 2 if credit > 0 else 1
+        if unused >= threshold and self._credit == OPEN and not self.ended:
             self._grant()
 
     def restore_credit(self) -> None:
@@ -395,6 +400,9 @@ class Ingress(IncomingEndpoint):
 
     def delivered(self, delivery: Delivery) -> None:
         """Route a complete message, or the start of a streamed one."""
+        if self.link.credit <= 0:
+            # The credit already reflects the whole batch of input, whose later messages are not yet in flight.
+            self.connection.after_input(self._replenish)
         branch = self._unchecked_branch
         if branch is not None and delivery.remote_state is None and not self.ended:
             branch.arrived(delivery)
