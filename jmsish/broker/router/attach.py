@@ -62,6 +62,8 @@ def _relay(connection: RouterConnection, link: Link) -> Egress | RelayIn | None:
         if not is_permitted(address):
             verb = "receive from" if link.is_sender else "send to"
             raise LinkDenied(f"not permitted to {verb} {address!r}")
+        if address == MANAGEMENT:
+            _check_management(connection, is_permitted)
     return routes.relay(connection, link, address)
 
 
@@ -135,9 +137,13 @@ def _is_management(
     """Return whether the link addresses the management node, after checking the permission to use it."""
     if terminus.address != MANAGEMENT or terminus.dynamic or connection.is_neighbour:
         return False
+    _check_management(connection, is_permitted)
+    return True
+
+
+def _check_management(connection: RouterConnection, is_permitted: Callable[[str], bool]) -> None:
     if not connection.permissions.may_use_management(is_permitted):
         raise LinkDenied("not permitted to use management (may_manage)")
-    return True
 
 
 def _resolve_address(
