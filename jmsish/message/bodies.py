@@ -178,8 +178,8 @@ class ObjectMessage(Message):
     def unpickle(self, *, allow: Iterable[type]) -> Any:
         """Load the pickle in the body, allowing only the given classes.
 
-        The sender can put any state into an instance of an allowed class. Allow only plain data classes, and only
-        if you trust the sender to choose their attribute values.
+        The sender can put any state into an instance of an allowed class, and can set attributes of the class itself.
+        Allow only plain data classes, and only if you trust the sender to choose their attribute values.
 
         Args:
             allow: The classes that the pickle may contain. Numbers, strings, bytes, lists, tuples, dicts and sets
