@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import sys
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -28,6 +29,23 @@ if TYPE_CHECKING:
 log = logging.getLogger("jmsish.client")
 
 
+class _CountingTask(asyncio.Task):  # type: ignore[type-arg]
+    """Gives Python 3.10 the count by which a task tells its own cancellation from that of something it awaits."""
+
+    _requests = 0
+
+    def cancel(self, msg: Any = None) -> bool:
+        self._requests += 1
+        return super().cancel(msg)
+
+    def cancelling(self) -> int:
+        return self._requests
+
+    def uncancel(self) -> int:
+        self._requests = max(self._requests - 1, 0)
+        return self._requests
+
+
 class ListenerTask:
     """Delivers messages to the listeners of one session, one at a time and in arrival order."""
 
@@ -35,7 +53,21 @@ class ListenerTask:
         self._session = session
         self._busy = asyncio.Lock()
         self.consumer: ClientConsumer | None = None  # set while its listener runs
-        self._task = session._driver.loop.create_task(self._run(), name="jmsish listeners")
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self) -> None:
+        loop = self._session._driver.loop
+        sentinel = loop.create_task(self._wait_for_session_end(), name="jmsish listeners sentinel")
+        if sys.version_info < (3, 11) and loop.get_task_factory() is None:
+            self._task = _CountingTask(self._run(sentinel), loop=loop, name="jmsish listeners")
+        else:
+            self._task = loop.create_task(self._run(sentinel), name="jmsish listeners")
+        self._task.add_done_callback(lambda _: sentinel.cancel())
+
+    async def _wait_for_session_end(self) -> None:
+        """Show that all tasks were cancelled, as at the end of ``asyncio.run``, even if a listener swallows that."""
+        with suppress(JMSError):
+            await self._session._driver.wait(self._session._core.ended, None)
 
     @property
     def is_current(self) -> bool:
@@ -49,7 +81,7 @@ class ListenerTask:
         return self.is_current or (inside is not None and inside is self._session._exclusive.listener_call)
 
     @property
-    def runner(self) -> asyncio.Task[None]:
+    def runner(self) -> asyncio.Task[None] | None:
         """The task that calls the listeners."""
         return self._task
 
@@ -66,7 +98,9 @@ class ListenerTask:
         if self.is_current:
             raise IllegalStateError(f"cannot {action} inside its own listener: do it from another task")
 
-    async def _run(self) -> None:
+    async def _run(self, sentinel: asyncio.Task[None]) -> None:
+        # An eager task factory runs this before `create_task` has returned.
+        self._task = asyncio.current_task()
         TRANSACTION_BLOCKS.set(None)
         session = self._session
         driver, core = session._driver, session._core
@@ -74,6 +108,8 @@ class ListenerTask:
             if count_cancellations(self._task):
                 # A listener has left the count raised. Unless a cancellation now arrives, the task must go on.
                 await asyncio.sleep(0)
+                if sentinel.cancelled():
+                    return
                 forget_cancellations(self._task)
             try:
                 wakeup: Future[None] | None = driver.call(core.dispatcher_wakeup)

@@ -40,7 +40,14 @@ class ListenerThread:
         self._busy = threading.Lock()
         self.consumer: ClientConsumer | None = None  # set while its listener runs
         self._thread = threading.Thread(target=self._run, name="jmsish listeners", daemon=True)
-        self._thread.start()
+
+    def start(self) -> None:
+        try:
+            self._thread.start()
+        except RuntimeError:
+            # The system is out of threads, so the next listener that is set must try again.
+            self._session._listeners = None
+            raise
         _listener_threads.add(self)
 
     @property

@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import sys
+from contextlib import asynccontextmanager
 
 import pytest
 
@@ -58,3 +59,70 @@ def test_exit_ends_the_program():
     with pytest.raises(SystemExit):
         asyncio.run(receive_after(lambda: fail(SystemExit)))
     gc.collect()  # asyncio logs the task's exception, which must not happen during another test
+
+
+def test_cancelled_future_redelivers_the_message():
+    assert asyncio.run(receive_after(await_cancelled_future)).delivery_count == 2
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs eager tasks")
+def test_eager_task_delivers_messages():
+    async def scenario():
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        return await receive_after(fail)
+
+    assert asyncio.run(scenario()).delivery_count == 2
+
+
+@asynccontextmanager
+async def waiting_listener(error_on_cancellation):
+    """Yield the task of a listener that waits for ever."""
+    running = asyncio.Queue()
+
+    async def listener(message):
+        if not message.jms_redelivered:
+            running.put_nowait(asyncio.current_task())
+            try:
+                await asyncio.Future()
+            finally:
+                raise error_on_cancellation
+
+    async with jmsish.EmbeddedBroker() as broker, jmsish.aio.connect(broker.url) as connection:
+        session = await connection.create_session()
+        await (await session.create_producer("orders")).send("m1")
+        (await session.create_consumer("orders")).listener = listener
+        yield await asyncio.wait_for(running.get(), TIMEOUT)
+
+
+async def cancel_and_list_survivors(tasks):
+    for task in tasks:
+        task.cancel()
+    _, pending = await asyncio.wait(tasks, timeout=TIMEOUT)
+    return list(pending)
+
+
+def test_application_can_cancel_the_task():
+    async def scenario():
+        async with waiting_listener(asyncio.CancelledError) as task:
+            return await cancel_and_list_survivors([task])
+
+    assert asyncio.run(scenario()) == []
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_cancelling_all_tasks_ends_a_listener_whose_clean_up_fails(reverse):
+    async def scenario():
+        async with waiting_listener(OSError):
+            others = asyncio.all_tasks() - {asyncio.current_task()}
+            return await cancel_and_list_survivors(sorted(others, key=asyncio.Task.get_name, reverse=reverse))
+
+    assert asyncio.run(scenario()) == []
+
+
+def test_closed_connection_leaves_no_task_in_the_loop():
+    loop = asyncio.new_event_loop()
+    try:
+        loop.run_until_complete(receive_after())
+        assert asyncio.all_tasks(loop) == set()
+    finally:
+        loop.close()
