@@ -56,6 +56,8 @@ class AvoidReleases(Requeue):
         """How many of the consumer's `delivered_count` ended in a failure."""
         self._returned = FailureCounter()
         self._dead_letters = DeadLetterAttempts()
+        self._streamed_head: bytes | None = None
+        """The bare message, up to its body, of a streamed delivery that is being fetched again."""
 
     def on_attached(self, link: Link) -> None:
         self.reads_stream = is_stream(link)
@@ -63,6 +65,8 @@ class AvoidReleases(Requeue):
         self.keeps_buffer = self.reads_stream
         if self.reads_stream:
             self.consumer.resume_point = self.consumer.resume_point or StreamPosition()
+            # A failed message can come back only from the buffer, which needs its whole body.
+            link.stream_threshold = 0
             self.inspects_arrivals = True
 
     def limit_prefetch(self, prefetch: int, has_sibling: bool) -> int:
@@ -103,6 +107,8 @@ class AvoidReleases(Requeue):
         tracker = consumer.session.deliveries
         if not consumer.can_buffer_again(delivery):
             tracker.settle(delivery, MODIFIED_FAILED)
+            if failed_alone and delivery.stream is not None:
+                yield from self._fetch_streamed(delivery)
         elif not failed_alone or self.reads_stream or _has_offset(delivery):
             consumer.buffer_again(delivery)
         else:
@@ -113,9 +119,28 @@ class AvoidReleases(Requeue):
                 link.flow(link.credit + 1)  # Fetch it again before any later message is delivered.
                 yield from fetch_returned(consumer)
 
+    def _fetch_streamed(self, delivery: Delivery) -> Procedure[None]:
+        """Fetch a returned, streamed message again, before any later message is delivered."""
+        consumer = self.consumer
+        session = consumer.session
+        # The message goes back only after its last frame.
+        yield from session.deliveries.wait_for_deferred(session.connection.request_deadline())
+        link = delivery.link
+        if link is not consumer.link or consumer.closing or not consumer.may_hold_unread:
+            return
+        self._streamed_head = delivery.payload[bare_offset(delivery.payload) :]
+        self.inspects_arrivals = True
+        link.flow(link.credit + 1)
+        yield from fetch_returned(consumer)
+        self._streamed_head = None
+
     def on_arrival(self, delivery: Delivery) -> bool:
         if self.consumer.resume_point is not None:
             self.consumer.resume_point.on_arrival(delivery)
+        if self._streamed_head is not None and _is_redelivery_of(self._streamed_head, delivery.payload):
+            self._streamed_head = None
+            self.consumer.put_back(delivery)
+            return True
         failures = self._returned.pop(delivery.payload)
         if failures:
             self.consumer.buffer_first(delivery, failures)
@@ -147,6 +172,14 @@ class AvoidReleases(Requeue):
 
     def on_interrupted(self) -> None:
         self._failed_count = 0
+
+
+def _is_redelivery_of(head: bytes, payload: bytes) -> bool:
+    """Recognise a message by the sections before its body, since a redelivery may or may not be streamed."""
+    try:
+        return was_acquired_before(payload) and payload.startswith(head, bare_offset(payload))
+    except DecodeError:
+        return False
 
 
 def _has_offset(delivery: Delivery) -> bool:
