@@ -160,7 +160,12 @@ def connect_socket(host: str, port: int, deadline: float | None) -> socket.socke
         remaining = None if deadline is None else (deadline - monotonic()) / (len(addresses) - index)
         if remaining is not None and remaining <= 0:
             break
-        sock = socket.socket(family, kind, protocol)
+        try:
+            sock = socket.socket(family, kind, protocol)
+        except OSError as error:  # IPv6 may be disabled, which says nothing about the broker
+            _check_connect_error(error)
+            failure = failure or error
+            continue
         try:
             sock.settimeout(remaining)
             sock.connect(address)
@@ -214,6 +219,7 @@ class SocketTransport:
         "_early_data",
         "_ended",
         "_interrupted",
+        "_is_mid_write",
         "_layer",
         "_write_lock",
         "_pid",
@@ -248,6 +254,7 @@ class SocketTransport:
         self._write_lock = threading.Lock()  # used only with a layer
         self._early_data = b""  # input that came with the last handshake bytes; the next read returns it
         self._unsent: bytes | memoryview = b""  # remainder of a blocked send
+        self._is_mid_write = False  # a layer's output is partly written; stays set if the rest is lost
         self._stalled_since = 0.0  # when a blocked write last made progress; 0 if no write is blocked
         self._ended = False
         self._closed = False
@@ -293,15 +300,20 @@ class SocketTransport:
             layer.send(data)
         while layer.has_output or self._unsent:
             with self._write_lock:
+                self._is_mid_write = True
                 self._write(self._prepend_unsent(layer.take()), deadline, yield_to_input)
+                self._is_mid_write = False
 
     def _write_layer_output(self, layer: Layer) -> None:
         """Write output that reading produced, such as a pong or a TLS alert, without blocking the reading thread."""
         while layer.has_output and self._write_lock.acquire(False):
             try:
+                if self._is_mid_write and not self._unsent:
+                    return  # the peer would take the output for the lost rest of a frame
                 self._unsent = self._prepend_unsent(layer.take())
                 with suppress(BlockingIOError):
                     self._unsent = self._unsent[self._socket.send(self._unsent) :]
+                self._is_mid_write = bool(self._unsent)
             except OSError:
                 return  # the next read reports the error
             finally:
@@ -471,7 +483,8 @@ class SocketTransport:
         if os.getpid() != self._pid:
             self._close_in_child()
             return
-        if self._layer is not None and not self._writing:
+        # Inside an unfinished WebSocket frame, a close frame would become part of a message.
+        if self._layer is not None and not (self._writing or self._is_mid_write):
             self._close_layer(self._layer)
         self._closed = True
         try:

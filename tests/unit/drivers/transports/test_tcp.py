@@ -203,3 +203,11 @@ def test_descriptors_are_not_inheritable(tcp: ToyServer) -> None:
     is_inheritable = os.get_handle_inheritable if WINDOWS else os.get_inheritable
     assert not is_inheritable(transport.fileno())
     assert tcp.listener is not None and not is_inheritable(tcp.listener.fileno())
+
+
+def test_unsupported_address_family_is_skipped(silent: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
+    address = silent.getsockname()
+    addresses = [(family, socket.SOCK_STREAM, 0, "", address) for family in (255, socket.AF_INET)]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: addresses)
+    with sockets.connect_socket(*address, None) as connected:
+        assert connected.getpeername() == address

@@ -28,7 +28,7 @@ from jmsish import EmbeddedBroker
 from jmsish.drivers.server.connection import SocketOutlet
 from jmsish.drivers.server.scheduler import ConnectionEntry, RoundRobin
 from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, SecureWebSocket, combine_layers, describe_failure
-from jmsish.drivers.transports.tcp import connect_tcp
+from jmsish.drivers.transports.tcp import SocketTransport, connect_tcp
 from jmsish.drivers.transports.tls import TlsCodec
 from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket, WebSocketCodec, WebSocketFailure
 from jmsish.errors import ConnectionLostError
@@ -715,3 +715,27 @@ def test_large_write_is_split_into_frames_that_artemis_accepts():
     payloads = [event.data for event in peer.events()]
     assert [len(payload) for payload in payloads] == [65536, 65536, 22528]
     assert b"".join(payloads) == data
+
+
+@pytest.mark.parametrize("is_pinged", [False, True])
+def test_nothing_follows_an_interrupted_frame(is_pinged: bool) -> None:
+    class InterruptedSocket(socket.socket):
+        def send(self, data: bytes) -> int:
+            if len(data) < 100:
+                return super().send(data)
+            super().send(data[:-4])
+            raise KeyboardInterrupt
+
+    server, client = connected_pair()
+    near, far = socket.socketpair()
+    transport = SocketTransport(InterruptedSocket(fileno=near.detach()), "broker")
+    transport._layer = client
+    with far, far.makefile("rb") as written:
+        with pytest.raises(KeyboardInterrupt):
+            transport.send(b"x" * 100)
+        if is_pinged:
+            server.send(b"after the ping")
+            far.sendall(b"\x89\x00" + server.take())
+            transport.recv(TIMEOUT)
+        transport.close()
+        assert server.receive(written.read()) == b"x" * 96
