@@ -121,7 +121,7 @@ class RabbitMQNodes(RabbitMQ3Nodes):
 
     def _dispose_of(self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None) -> None:
         """Use the queue's dead-letter exchange, unless a setting of the bundled broker names a target."""
-        if name or declaration_of(queue).dead_letter_exchange is None or queue.deleted or not entry.payload:
+        if name or declaration_of(queue).dead_letter_exchange is None or queue.has_deleted(entry) or not entry.payload:
             super()._dispose_of(queue, entry, name, reason, error)
         else:
             assert isinstance(queue, RabbitMQQueue)

@@ -66,7 +66,7 @@ class DeadLetterRouter:
         try:
             targets = self._find_targets(source, letter)
         except GateClosed:
-            _hold(source, letter, reason, served, _FROZEN_SECONDS)
+            self._hold(source, letter, reason, served, _FROZEN_SECONDS)
             return
         for target in targets:
             if target.name not in served and self._offer(source, target, letter):
@@ -74,7 +74,7 @@ class DeadLetterRouter:
                 self._report(source, letter, reason, target.name)
         is_complete = served and all(target.name in served for target in targets)
         if source.declaration.is_at_least_once and not is_complete:
-            _hold(source, letter, reason, served, _RETRY_SECONDS)
+            self._hold(source, letter, reason, served, _RETRY_SECONDS)
         elif not served:
             self._report(source, letter, reason, "")
 
@@ -105,6 +105,9 @@ class DeadLetterRouter:
         if self._nodes.on_dead_letter is not None and not has_waited:
             self._nodes.on_dead_letter(source.name, letter, reason, target, letter if target else None)
 
-
-def _hold(source: RabbitMQQueue, letter: bytes, reason: str, served: list[str], seconds: float) -> None:
-    source.hold(annotated(letter, {_HELD: [reason, *served]}), seconds)
+    def _hold(self, source: RabbitMQQueue, letter: bytes, reason: str, served: list[str], seconds: float) -> None:
+        """Keep a dead letter for another attempt. A held letter is part of its queue, and is deleted with it."""
+        if not source.deleted:
+            source.hold(annotated(letter, {_HELD: [reason, *served]}), seconds)
+        elif not served:
+            self._report(source, letter, reason, "")

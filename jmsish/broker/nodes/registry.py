@@ -238,7 +238,7 @@ class NodeRegistry:
         self, queue: Queue, entry: Entry, name: str, reason: str, error: AmqpError | str | None
     ) -> bytes | None:
         """Add a dead letter to the named queue, and return it. Return None if the message is dropped instead."""
-        if not name or name == queue.name or queue.deleted or not entry.payload:
+        if not name or name == queue.name or queue.has_deleted(entry) or not entry.payload:
             return None
         target, message = self.move_target(name), Arrival(entry.payload, entry.block.level.priority, entry.history)
         letter = dead_letter(queue.name, message, reason, error, self._host.now(), *self.describe_source(queue))

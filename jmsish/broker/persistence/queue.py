@@ -22,7 +22,7 @@ from jmsish.broker.common.memory_budget import INDEX_BYTES, MESSAGE_OVERHEAD
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.persistence.journal import Body, Journal, Operation
 from jmsish.broker.queues.dead_letters import MAX_ERROR_CHARS
-from jmsish.broker.queues.entries import ACQUIRED, DEAD, Arrival, Block, Entry, History
+from jmsish.broker.queues.entries import ACQUIRED, ARCHIVED, DEAD, Arrival, Block, Entry, History
 from jmsish.broker.queues.pause import DispatchPause
 from jmsish.broker.queues.queue import Queue, QueueHost
 from jmsish.broker.store_records import (
@@ -115,8 +115,8 @@ class StoredQueue(Queue):
 
     __slots__ = (
         "_loading", "_mark_generation", "_outbound", "_pending_sends", "_reserved_count", "_reserved_size",
-        "_stored_count", "_stored_size", "_synced_mark", "delivery_mark", "id", "journal", "last_position",
-        "redirect_position", "rejected",
+        "_stored_count", "_stored_size", "_synced_mark", "_unfinished", "delivery_mark", "id", "journal",
+        "last_position", "redirect_position", "rejected",
     )  # fmt: skip
 
     def __init__(
@@ -144,6 +144,8 @@ class StoredQueue(Queue):
         self._loading = 0
         self._outbound: deque[_Outbound] | None = None
         """The messages that wait to be moved, in order. While there are any, a load or the journal will continue."""
+        self._unfinished: dict[History, None] = {}
+        """The messages that outlast the queue's deletion, because their outcome or move only waits for the disk."""
 
     @property
     def is_stored(self) -> bool:
@@ -411,9 +413,12 @@ class StoredQueue(Queue):
                     self._load(ahead, lambda data: None)
         return body.data
 
+    def has_deleted(self, entry: Entry) -> bool:
+        return self.deleted and entry.history not in self._unfinished
+
     def with_payload(self, entry: Entry, action: Callable[[], None]) -> None:
         history = entry.history
-        if isinstance(history, StoredHistory) and entry.state == DEAD and not self.deleted:
+        if isinstance(history, StoredHistory) and entry.state == DEAD and not self.has_deleted(entry):
             self._move_out(_Outbound(entry, history, action))
             return
         if entry.payload or not isinstance(history, StoredHistory):
@@ -422,15 +427,23 @@ class StoredQueue(Queue):
         state = entry.state
 
         def loaded(data: bytes) -> None:
+            if self.has_deleted(entry):
+                return
             entry.state, entry.payload = state, data
             if not data:
                 self.forget_record(history)  # a damaged message stays on disk for inspection
             action()
+            if not self.deleted:
+                self._unfinished.pop(history, None)
+            elif entry.state not in (DEAD, ARCHIVED):
+                self._remove(entry)
 
         if history.body.data is not None and not self._loading:
             loaded(history.body.data)
         else:
             entry.state = DEAD  # ignore dispositions meanwhile
+            if not self.deleted:
+                self._unfinished[history] = None
             self._load(history.body, loaded)
 
     def _load(self, body: Body, callback: Callable[[bytes], None]) -> None:
@@ -443,7 +456,7 @@ class StoredQueue(Queue):
             pause.lift()
             if not self.deleted:
                 self.wake()
-                callback(data)
+            callback(data)
 
         self.journal.load(body, loaded)
 
@@ -481,10 +494,22 @@ class StoredQueue(Queue):
             if dead_letter is None and history.queue_id
         }
 
+    def keep_unsaved_moves(self) -> None:
+        """Let a deleted queue finish the moves that `saved_moves` cannot describe, such as those to an exchange.
+
+        A restart does not repeat these moves: it deletes the records of a queue that is gone.
+        """
+        for _, history, _ in self._outbound or ():
+            if history.queue_id:
+                self._unfinished[history] = None
+
     def _continue_moves(self) -> None:
         outbound = self._outbound
-        while outbound and not self.deleted:
+        while outbound:
             entry, history, _ = outbound[0]
+            if self.has_deleted(entry):
+                outbound.popleft()
+                continue
             if self.journal.moves.is_full or not _can_allocate(history.body.size):
                 self.journal.when_moves_fit(self._continue_moves)
                 return
@@ -604,7 +629,7 @@ class StoredQueue(Queue):
             self.delete_record(history)
 
     def _remove(self, entry: Entry) -> None:
-        if isinstance(entry.history, StoredHistory) and not self.deleted:
+        if isinstance(entry.history, StoredHistory) and not self.has_deleted(entry):
             self._discard(entry.history)
             self.size += len(entry.payload)  # the base class subtracts it again
         super()._remove(entry)
@@ -634,7 +659,8 @@ class StoredQueue(Queue):
 
     def clear(self) -> None:
         for _, history in self.messages(acquired=True):
-            self._discard(history)
+            if history not in self._unfinished:
+                self._discard(history)
         for arrival in () if self.schedule is None else self.schedule.arrivals():
             self._discard(arrival.history)
         self.definition_changed()

@@ -74,6 +74,7 @@ class SavedMoves:
             source.record_waiting_dead_letters()
             self._take_over(source, source.rejected, source.settings.dead_letter)
             self._take_over(source, source.find_waiting_expired(), source.settings.expiry_address)
+            source.keep_unsaved_moves()
 
     def _take_over(self, source: StoredQueue, records: Mapping[StoredHistory, MessageRecord], name: str) -> None:
         if not records or name in ("", source.name):

@@ -188,6 +188,10 @@ class Queue:
         """Return the bytes of a stored message, or None if they must be loaded first. Loading wakes the queue."""
         return b""
 
+    def has_deleted(self, entry: Entry) -> bool:
+        """Return whether a message was deleted with this queue, and so must not be forwarded."""
+        return self.deleted
+
     def with_payload(self, entry: Entry, action: Callable[[], None]) -> None:
         """Run an action once the entry's payload is loaded. The payload stays empty if the stored body is damaged."""
         action()

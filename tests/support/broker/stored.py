@@ -15,6 +15,7 @@ class StoredWorld(World):
         self.directory = directory
         self.config = config
         self.paged = paged
+        self.profile = options.get("profile")
         self.sync_held = False
         self.write_error = lambda changes: None
         """Returns the reason why a write fails, or None."""
@@ -23,7 +24,7 @@ class StoredWorld(World):
     def _open(self):
         self.store = SqliteStore(self.directory)
         state = self.store.load()
-        self.broker = create_broker("test", self.config, clock=self.clock, stored=state)
+        self.broker = create_broker("test", self.config, clock=self.clock, stored=state, profile=self.profile)
         self.broker.recover(state)
         self.store.start_writing()
         self.store._database.execute("PRAGMA synchronous = OFF")  # crashes are simulated, so skip the wait
