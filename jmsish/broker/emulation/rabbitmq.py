@@ -22,6 +22,7 @@ from jmsish.broker.emulation.rabbitmq_delivery import RabbitMQLink, StoredRabbit
 from jmsish.broker.emulation.rabbitmq_exchanges import RabbitMQExchanges
 from jmsish.broker.emulation.rabbitmq_management import RabbitMQManagement
 from jmsish.broker.emulation.rabbitmq_messages import as_published, with_route
+from jmsish.broker.emulation.rabbitmq_policy import hides_wildcard
 from jmsish.broker.emulation.rabbitmq_queue import RabbitMQQueue, declaration_of
 from jmsish.broker.exchanges.bindings import TargetQueues
 from jmsish.broker.links.incoming import IncomingLink
@@ -56,7 +57,6 @@ _SETTLED: Final = 1
 """The sender settle mode in which messages are sent pre-settled."""
 _CHARACTER: Final = r"(?:[A-Za-z0-9!$&'()*+,.:;=@_~-]|%[0-9A-Fa-f]{2})"
 """A character of a path segment (RFC 3986, 3.3)."""
-_ENCODED_HASH: Final = re.compile(r"(?<=[./])%23(?![^.])")
 _VERSION_2: Final = re.compile(
     rf"/queues/{_CHARACTER}+|/exchanges/(?!amq\.default(?:/|$)){_CHARACTER}+(?:/{_CHARACTER}*)?"
 )
@@ -85,11 +85,7 @@ class RabbitMQ3Nodes(EmulatedNodes):
 
     def _check_wildcards(self, address: str, permissions: Permissions) -> None:
         """Refuse an encoded ``#`` that the policy has taken for any one word, unless it allows several words there."""
-        if not self.is_resolving_source:
-            return
-        one_word = _ENCODED_HASH.sub("*", address)
-        several_words = _ENCODED_HASH.sub("*.#", address)
-        if permissions.sources(one_word) and not permissions.sources(several_words):
+        if self.is_resolving_source and hides_wildcard(permissions.sources, address):
             raise Rejection(UNAUTHORIZED_ACCESS, f"receiving from every topic of {unquote(address)!r} is not permitted")
 
     def _resolve_exchange(self, name: str, key: str | None = "") -> Topic:

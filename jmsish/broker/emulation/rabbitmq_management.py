@@ -17,6 +17,7 @@ from jmsish.broker.emulation.rabbitmq_arguments import (
     find_unsupported,
 )
 from jmsish.broker.emulation.rabbitmq_exchanges import RabbitMQExchanges
+from jmsish.broker.emulation.rabbitmq_policy import may_read_exchange, may_write_queue
 from jmsish.broker.emulation.rabbitmq_queue import RabbitMQQueue, declaration_of
 from jmsish.broker.management.interfaces import ManagedConnection
 from jmsish.broker.management.node import ManagementNode
@@ -95,9 +96,10 @@ class RabbitMQManagement(ManagementNode):
             case "GET", ["", "bindings"] if "dstq" in body:
                 return self._exchanges.list_bindings(body["dstq"], body["src"], body["key"])
             case "POST", ["", "bindings"] if "destination_queue" in body:
-                # To subscribe needs no permission.
+                # To subscribe does not need may_bind.
                 if body.get("strict"):
                     _require(connection, "write", body["destination_queue"], "may_bind")
+                self._check_binding(connection, body)
                 return self._exchanges.bind(body)
             case "DELETE", ["", "bindings", name, source, key]:
                 _require(connection, "write", name, "may_bind")
@@ -109,6 +111,17 @@ class RabbitMQManagement(ManagementNode):
                 _require(connection, "configure", name, "may_delete", kind="exchange")
                 return self._exchanges.delete(name)
         raise self._nodes.emulation.unsupported(f"the management request {method} {'/'.join(path)}")
+
+    def _check_binding(self, connection: ManagedConnection, body: Mapping[str, Any]) -> None:
+        """Apply ``sources`` and ``targets`` to a new binding. An administrator could change them, and so is exempt."""
+        exchange = self._exchanges.find(body["source"])
+        queue = self._nodes.queues.get(body["destination_queue"])
+        if exchange is None or queue is None or connection.permissions.may_administer:
+            return
+        if not may_write_queue(connection, queue):
+            raise _refusal(connection, "write", "queue", queue.name, "the queue in targets")
+        if not may_read_exchange(connection, exchange, body["binding_key"]):
+            raise _refusal(connection, "read", "exchange", exchange.name, "the exchange or the topic in sources")
 
     def _declare(self, connection: ManagedConnection, name: str, body: Mapping[str, Any]) -> Queue:
         arguments = dict(body.get("arguments", {}))
@@ -165,7 +178,10 @@ def _parse_query(query: str) -> dict[str, str]:
 
 def _require(connection: ManagedConnection, access: str, name: str, permission: str, kind: str = "queue") -> None:
     """Raise RabbitMQ's error for a kind of access, unless the user has the bundled broker's permission for it."""
-    permissions = connection.permissions
-    if not getattr(permissions, permission):
-        text = f"{access} access to {kind} {name!r} in vhost '/' refused for user {permissions.user!r}"
-        raise Rejection(UNAUTHORIZED_ACCESS, f"{text} (needs {permission})")
+    if not getattr(connection.permissions, permission):
+        raise _refusal(connection, access, kind, name, permission)
+
+
+def _refusal(connection: ManagedConnection, access: str, kind: str, name: str, needed: str) -> Rejection:
+    text = f"{access} access to {kind} {name!r} in vhost '/' refused for user {connection.permissions.user!r}"
+    return Rejection(UNAUTHORIZED_ACCESS, f"{text} (needs {needed})")
