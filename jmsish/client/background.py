@@ -17,22 +17,28 @@ class BackgroundProcedure:
     """A procedure that no driver runs. It is a member of `running` until it ends, and the connection advances it.
 
     While the broker is silent, a response may only be late. The procedure is therefore given up `request_timeout` after
-    the broker is next heard from.
+    the broker is next heard from. A broker can also write without reading, so that time does not begin until `response`
+    has arrived, if one is given.
     """
 
     def __init__(
-        self, connection: ConnectionContext, procedure: Procedure[None], running: list[BackgroundProcedure]
+        self,
+        connection: ConnectionContext,
+        procedure: Procedure[None],
+        running: list[BackgroundProcedure],
+        response: Future[Any] | None = None,
     ) -> None:
         self._connection = connection
         self._procedure = procedure
         self._running = running
+        self._response = response
         self._wait: tuple[Future[Any], float | None] | None = None
         self._give_up_at: float | None = None
         running.append(self)
 
     def advance(self, has_heard_broker: bool = False) -> None:
         """Take the steps whose waits have ended."""
-        if has_heard_broker and self._give_up_at is None:
+        if has_heard_broker and self._give_up_at is None and (self._response is None or self._response.done()):
             self._give_up_at = self._connection.request_deadline()
         try:
             self._take_steps()

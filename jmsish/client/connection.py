@@ -342,9 +342,9 @@ class ClientConnection:
         if self.after_events is not None:
             self.after_events()
 
-    def run_in_background(self, procedure: Procedure[None]) -> None:
+    def run_in_background(self, procedure: Procedure[None], response: Future[Any] | None = None) -> None:
         """Start a procedure that no call waits for. Input and timers advance it."""
-        BackgroundProcedure(self, procedure, self._background).advance()
+        BackgroundProcedure(self, procedure, self._background, response).advance()
 
     def _advance_background(self, has_heard_broker: bool = False) -> None:
         for procedure in list(self._background):

@@ -189,4 +189,6 @@ def _run_unattended(session: ClientSession, consumers: list[ClientConsumer], res
                     session.schedule_listener(consumer)
             complete(pause)
 
-    session.connection.run_in_background(run())
+    # Until its next transaction is declared, the session cannot receive anyway, so giving up would only lose the order.
+    declaring = None if session.controller is None else session.controller.declaring
+    session.connection.run_in_background(run(), declaring)

@@ -9,7 +9,7 @@ import pytest
 
 import jmsish
 import jmsish.aio
-from tests.generated.sweep.faults import DOWN, HOST, Proxy
+from tests.generated.sweep.faults import DOWN, HOST, UP, Proxy
 from tests.generated.sweep.simulation import SimulatedBroker, simulate
 
 QUEUES = {"full": {"max_messages": 1, "overflow": "block"}}
@@ -18,11 +18,11 @@ QUEUES = {"full": {"max_messages": 1, "overflow": "block"}}
 class Shop:
     """A transacted session with the orders m1 and m2, in simulated time."""
 
-    async def run(self, program):
+    async def run(self, program, **options):
         broker = SimulatedBroker({"queues": QUEUES})
         self.proxy = Proxy(broker.port)
         self.url = f"amqp://{HOST}:{asyncio.get_running_loop().listen(self.proxy.accept)}"
-        async with jmsish.aio.connect(broker.url) as direct, jmsish.aio.connect(self.url) as connection:
+        async with jmsish.aio.connect(broker.url) as direct, jmsish.aio.connect(self.url, **options) as connection:
             self.direct = await direct.create_session()
             for queue, body in (("orders", "m1"), ("orders", "m2"), ("full", "plug")):
                 await (await self.direct.create_producer(queue)).send(body)
@@ -44,10 +44,10 @@ class Shop:
             async with self.session.transaction():
                 await self.invoices.send(message.body)
 
-    def stall(self, seconds):
+    def stall(self, seconds, direction=DOWN):
         connection = self.proxy.connections[-1]
-        connection.ends[DOWN].is_paused = True
-        asyncio.get_running_loop().call_later(seconds, connection.resume, DOWN)
+        connection.ends[direction].is_paused = True
+        asyncio.get_running_loop().call_later(seconds, connection.resume, direction)
 
 
 def list_invoices(program):
@@ -299,3 +299,19 @@ def test_exception_of_a_block_whose_rollback_finds_the_connection_lost(raised, c
             await shop.orders.receive()
 
     list_invoices(program)
+
+
+def test_order_is_kept_while_the_broker_delivers_but_does_not_read_the_rollback():
+    async def program(shop):
+        sender = await shop.direct.create_producer("orders")
+        with suppress(KeyError):
+            async with shop.session.transaction():
+                await shop.orders.receive()
+                shop.stall(10, UP)
+                raise KeyError
+        for body in ("m3", "m4"):
+            await sender.send(body)
+            await asyncio.sleep(6)
+        await shop.bill_the_rest()
+
+    assert simulate(Shop().run(program, request_timeout=2)) == ["m1", "m2", "m3", "m4"]
