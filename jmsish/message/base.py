@@ -254,6 +254,10 @@ class Message:
             super().__init_subclass__(**kwargs)
             hints.uncover_mixin_attributes(cls)
 
+        def __dir__(self):
+            # A program that prints every attribute must not meet the names that only raise a hint.
+            return [name for name in super().__dir__() if name not in hints.UNPREFIXED_NAMES or hasattr(self, name)]
+
         def __getattr__(self, name: str) -> Any:
             if (entry := headers.LAZY_SLOTS.get(name)) is not None:
                 value, read = entry

@@ -9,6 +9,8 @@ NO_ARGUMENTS = (
     "or pass the body and the headers to send()"
 )
 
+UNPREFIXED_NAMES = ("correlation_id", "reply_to")
+
 _ACKNOWLEDGE = ": did you mean 'acknowledge'?"
 _REDELIVER = (
     ": to have a message redelivered, receive it in a transacted session and call session.rollback(), "
@@ -49,7 +51,7 @@ class UnprefixedHeader:
 
 def uncover_mixin_attributes(cls: type) -> None:
     """Give a subclass the attributes of its later bases that an ``UnprefixedHeader`` would hide."""
-    for name in ("correlation_id", "reply_to"):
+    for name in UNPREFIXED_NAMES:
         found = [vars(base)[name] for base in cls.__mro__ if name in vars(base)]
         if len(found) > 1 and isinstance(found[0], UnprefixedHeader):
             setattr(cls, name, found[1])

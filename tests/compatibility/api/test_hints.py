@@ -154,3 +154,8 @@ class TestHeaderWithoutPrefix:
 
     def test_message_can_be_mocked(self, name):
         assert getattr(Mock(spec=jmsish.TextMessage, **{name: "a"}), name) == "a"
+
+
+def test_every_listed_attribute_of_a_message_can_be_read():
+    message = jmsish.TextMessage("a")
+    assert [name for name in dir(message) if not name.startswith("_") and not hasattr(message, name)] == []
