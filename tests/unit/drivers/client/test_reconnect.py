@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from typing import Any
 
+import pytest
+
 import jmsish
+import jmsish.aio
 from jmsish.testing import cut
 
 TIMEOUT = 30.0
@@ -34,3 +38,18 @@ def test_loss_before_first_read_retries_immediately() -> None:
         driver._connect = connect
         connection.create_session().close()
         connection.close()
+
+
+@pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="eager tasks need Python 3.12")
+def test_failover_connects_with_eager_tasks() -> None:
+    async def echo(url: str) -> str:
+        asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+        async with jmsish.aio.connect(f"failover:({url})") as connection:
+            session = await connection.create_session()
+            producer = await session.create_producer("orders")
+            await producer.send("order")
+            consumer = await session.create_consumer("orders")
+            return (await consumer.receive(TIMEOUT)).body
+
+    with jmsish.EmbeddedBroker() as broker:
+        assert asyncio.run(echo(broker.url)) == "order"
