@@ -871,6 +871,10 @@ class ClientSession:
         return any(producer.awaits_outcome() for producer in self.producers)
 
     def _settle_outstanding_work(self) -> Procedure[None]:
+        for producer in self.producers:
+            if producer.link is not None:
+                # A message can get its outcome before it is written, and then only the write ends the wait.
+                producer.link.reports_written = True
         yield from self.sends.wait_while(self._awaits_outcomes)
         self.end_streamed_body()
         self.deliveries.flush_lazy()
