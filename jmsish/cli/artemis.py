@@ -1,13 +1,15 @@
 """Asks Artemis whether a message would reach a queue under its fully qualified name, ``ADDRESS::QUEUE``.
 
 Artemis accepts such a send and discards the message if the routing type, the address or the queue's filter does not
-fit. If the queue is missing, it creates one that nobody reads.
+fit. If the queue is missing, it creates one that nobody reads. It also discards a send to the plain name of a queue
+whose address has another name.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import jmsish
@@ -18,6 +20,9 @@ from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
+from jmsish.destination import wire_name
+from jmsish.options import ConnectionTarget
+from jmsish.sync.connection import _connect
 
 T = TypeVar("T")
 
@@ -39,6 +44,15 @@ class ArtemisManagement:
 
     def queues_of(self, address: str) -> list[ArtemisQueue]:
         return self._ask(lambda admin: admin.list_queues("address", address))
+
+    def find_unreachable(self, target: jmsish.Destination) -> ArtemisQueue | None:
+        """Return the queue of a target's name, if the existing address of that name leads nowhere."""
+        name = self._ask(lambda admin: admin._remove_prefix(wire_name(target, self._connection._core.prefixes)))
+        queue = self.find_queue(name)
+        # The bindings include diverts.
+        if queue is None or queue.address == name or self._request(f"address.{name}", "getBindingNames"):
+            return None
+        return queue
 
     def is_bound(self, queue: ArtemisQueue, address: str) -> bool:
         """Return whether an existing address routes to the queue, whose own address may be a wildcard."""
@@ -73,3 +87,32 @@ class ArtemisManagement:
             return self._connection._driver.run(procedure)
         except jmsish.JMSError as error:
             raise NoAnswerError(str(error)) from error
+
+
+class PlainNameGuard:
+    """Checks the targets of a connection to ``broker``. They need no management, so all pass if there is no answer."""
+
+    def __init__(self, connection: jmsish.Connection, broker: ConnectionTarget) -> None:
+        self._failover = connection._core.failover
+        self._broker = broker
+        self._can_ask = connection.metadata.profile.name == "artemis"
+
+    def check(self, target: jmsish.Destination) -> None:
+        """Raise `CommandError` if Artemis would discard the messages for a target to which a producer has attached."""
+        if not self._can_ask or target.is_topic or "::" in target.name:
+            return
+        broker = self._broker if self._failover is None else self._failover.current
+        try:
+            # Asking takes a session, and Artemis closes a connection that exceeds its user's limit on those.
+            with _connect(replace(broker, client_id=None), None, start=True) as connection:
+                queue = ArtemisManagement(connection).find_unreachable(target)
+        except (NoAnswerError, jmsish.JMSError):
+            # Each further question could wait for another timeout.
+            self._can_ask = False
+            return
+        if queue is not None:
+            qualified = (jmsish.Topic if queue.is_multicast else jmsish.Queue)(f"{queue.address}::{queue.name}")
+            raise CommandError(
+                f"Artemis would discard a message for {target}, because that queue has the address {queue.address!r}; "
+                f"give {str(qualified)!r} as TO"
+            )

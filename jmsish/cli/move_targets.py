@@ -12,7 +12,7 @@ from functools import cache
 from typing import NamedTuple
 
 import jmsish
-from jmsish.cli.artemis import ArtemisManagement, ArtemisQueue, NoAnswerError
+from jmsish.cli.artemis import ArtemisManagement, ArtemisQueue, NoAnswerError, PlainNameGuard
 from jmsish.cli.dead_letters import DeadLetter, read_dead_letter
 from jmsish.cli.errors import CommandError
 from jmsish.cli.queue_lookup import QueueLookup
@@ -43,7 +43,9 @@ class MoveTargets:
         session: jmsish.Session,
         source: jmsish.Queue,
         target: jmsish.Destination | None,
+        guard: PlainNameGuard,
     ) -> None:
+        self._guard = guard
         self._connection = connection
         self._session = session
         self._source = source
@@ -105,6 +107,11 @@ class MoveTargets:
     def _attach_original_queue(self, letter: DeadLetter) -> _Target:
         """Attach to a source that is named like a queue. An exchange would drop the letter, or broadcast it."""
         core = self._connection._core
+        if core.profile.name == "activemq" and "," in letter.source.name.partition("?")[0]:
+            raise _NoWayBackError(
+                f"is the composite {letter.source.name!r}, and each of its members would get a copy; "
+                "give one of them as TO"
+            )
         if letter.subscription != "" and not letter.source.name.startswith(core.vendor.exchange_prefixes):
             target = self._attach(letter.source, must_exist=False)
             # Earlier releases did not mark such a letter. The bundled broker confirms a queue as it attaches.
@@ -183,6 +190,7 @@ class MoveTargets:
                 raise CommandError(f"the queue {name!r} no longer exists")
         with self._lookup.reporting_creation(target):
             producer = self._session.create_producer(target)
+        self._guard.check(target)
         # Attaching has created the address, which a queue with a wildcard address may have been without.
         if queue and not (queue.takes_messages and self._reaches(target, queue)):
             raise CommandError(f"Artemis would discard a message for {target}: the queue takes none from that address")

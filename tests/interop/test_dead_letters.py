@@ -1,8 +1,11 @@
 """`jmsish move` returns a subscription's dead letter on Artemis, and names a queue on the brokers that cannot."""
 
+import json
+
 import pytest
 
 import jmsish
+from jmsish.cli.artemis import ArtemisManagement
 from jmsish.cli.main import main
 from tests.interop.brokers import Artemis
 from tests.interop.support import TIMEOUT, drain, drain_queue, on_brokers, retry_client_id, wait_until
@@ -173,3 +176,52 @@ def test_retry_queue_is_named_where_a_subscription_takes_no_sends(server, capfd,
     assert f"such as '{retry_queue.name}'" in capfd.readouterr().err
     assert main(["move", server.url, f"{mail}.dead", retry_queue.name]) == 0
     assert drain_queue(server.url, retry_queue, 1) == ["event"]
+
+
+@artemis_only
+class TestQueueWithAnotherAddress:
+    @pytest.fixture
+    def name(self, connection):
+        """The name of a queue with the address NAME.in, and with a letter in NAME.dead."""
+        name = unique("orders")
+        settings = {"name": name, "address": f"{name}.in", "routing-type": "ANYCAST", "auto-create-address": True}
+        ArtemisManagement(connection)._request("broker", "createQueue", json.dumps(settings))
+        send_letter(connection, f"{name}.dead", name, jmsish_original_destination=f"queue://{name}")
+        return name
+
+    @pytest.mark.parametrize("kind", ["replay", "target", "other broker"])
+    def test_letter_stays(self, server, capfd, name, kind):
+        arguments = {"replay": [], "target": [name], "other broker": [name, "--to-url", server.url]}[kind]
+        assert_refused(server, capfd, f"{name}.dead", *arguments, problem=f"give 'queue://{name}.in::{name}' as TO")
+
+    def test_letter_stays_with_failover_and_a_client_id(self, server, name):
+        assert main(["move", f"failover:({server.url})", f"{name}.dead", "--client-id", name]) == 1
+        assert drain_queue(server.url, jmsish.Queue(f"{name}.dead"), 1) == ["event"]
+
+    def test_qualified_name_reaches_it(self, server, name):
+        assert main(["move", server.url, f"{name}.dead", f"queue://{name}.in::{name}"]) == 0
+        assert drain_queue(server.url, jmsish.Queue(name), 1) == ["event"]
+
+    def test_divert_from_its_name_reaches_it(self, server, connection, name):
+        divert = {"name": f"{name}.divert", "address": name, "forwarding-address": f"{name}.in", "exclusive": True}
+        ArtemisManagement(connection)._request("broker", "createDivert", json.dumps(divert))
+        assert main(["move", server.url, f"{name}.dead"]) == 0
+        assert drain_queue(server.url, jmsish.Queue(name), 1) == ["event"]
+
+
+@pytest.mark.slow
+def test_move_needs_only_one_session_of_artemis(tmp_path):
+    limit = '<resource-limit-setting match="admin"><max-connections>1</max-connections></resource-limit-setting>'
+
+    class Limited(Artemis):
+        def configure(self):
+            super().configure()
+            config = self.folder / "instance/etc/broker.xml"
+            settings = f"<resource-limit-settings>{limit}</resource-limit-settings></core>"
+            config.write_text(config.read_text().replace("</core>", settings))
+
+    with Limited(tmp_path) as server:
+        login = ["--username", "admin", "--password", "admin"]
+        assert main(["send", server.url, "from", "-m", "event", *login]) == 0
+        assert main(["move", server.url, "from", "to", *login]) == 0
+        assert drain_queue(server.url, jmsish.Queue("to"), 1) == ["event"]

@@ -10,6 +10,7 @@ from typing import Any
 
 import jmsish
 from jmsish.app.signals import StopSignals
+from jmsish.cli.artemis import PlainNameGuard
 from jmsish.cli.connection import (
     add_connection_arguments,
     connect,
@@ -55,7 +56,8 @@ and by default deletes a message at its 21st return. Queues from declare=True or
 
 A subscription's dead letter returns to that subscription alone: on the bundled broker and Artemis if you may use their
 management address, and on RabbitMQ if declare=True made it. Otherwise the command stops and names a queue for TO.
-It also asks for TO at the dead letter of a listener on a topic or an exchange without a named subscription.
+It also asks for TO at the dead letter of a listener on a topic or an exchange without a named subscription,
+and of one on a composite queue of ActiveMQ Classic.
 
 On RabbitMQ, --selector and a move without TO read the queue as `jmsish browse` does, with the same conditions.
 
@@ -175,7 +177,8 @@ def move_between_brokers(
     timeout = send_timeout(arguments, url, options)
     with jmsish.connect(url, send_timeout=timeout, **options) as outbound, connect(arguments, **UNFILTERED) as inbound:
         if not is_unused_dead_letter_queue(inbound, source):
-            forward(inbound, outbound, source, target, arguments, timeout, moved)
+            guard = PlainNameGuard(outbound, parse_target(url, options))
+            forward(inbound, outbound, source, target, guard, arguments, timeout, moved)
 
 
 def forward(
@@ -183,6 +186,7 @@ def forward(
     outbound: jmsish.Connection,
     source: jmsish.Queue,
     target: jmsish.Destination,
+    guard: PlainNameGuard,
     arguments: argparse.Namespace,
     timeout: float,
     moved: Counter[str],
@@ -190,6 +194,7 @@ def forward(
     """Move messages without a transaction: acknowledge each after the target has accepted its copy."""
     with QueueLookup(outbound).reporting_creation(target):
         producer = outbound.create_session().create_producer(target)
+    guard.check(target)
     if needs_scan(inbound) and (arguments.selector or "").strip():
         forward_by_scan(inbound, source, lambda message: producer, arguments, timeout, moved)
         return
@@ -250,10 +255,13 @@ def forward_by_scan(
 def move_within_broker(
     arguments: argparse.Namespace, source: jmsish.Queue, target: jmsish.Destination | None, moved: Counter[str]
 ) -> None:
-    timeout = send_timeout(arguments, url_with_options(arguments.url, arguments.option), connection_options(arguments))
+    url = url_with_options(arguments.url, arguments.option)
+    options = connection_options(arguments)
+    timeout = send_timeout(arguments, url, options)
     with connect(arguments, send_timeout=timeout, **UNFILTERED) as connection:
         if is_unused_dead_letter_queue(connection, source):
             return
+        guard = PlainNameGuard(connection, parse_target(url, options))
         try:
             session = connection.create_session(transacted=True)
         except jmsish.UnsupportedFeatureError as error:
@@ -261,16 +269,16 @@ def move_within_broker(
                 raise CommandError("this broker has no transactions; give TO to move without them") from error
             print_error("this broker has no transactions; if the move is interrupted, some messages may be duplicated")
             if target is not None:
-                forward(connection, connection, source, target, arguments, timeout, moved)
+                forward(connection, connection, source, target, guard, arguments, timeout, moved)
             else:
-                origins = MoveTargets(connection, connection.create_session(), source, None)
+                origins = MoveTargets(connection, connection.create_session(), source, None, guard)
                 forward_by_scan(connection, source, origins.producer_for, arguments, timeout, moved)
         else:
             if arguments.window is not None:
                 print_error("--window has no effect, because this move uses transactions; --batch sets their size")
             # Attach to the target before the source, so that a missing or forbidden target is detected before any
             # message is fetched and uses up a delivery attempt.
-            targets = MoveTargets(connection, session, source, target)
+            targets = MoveTargets(connection, session, source, target, guard)
             with filtering(arguments, connection, source) as move_filter:
                 TransactedMove(session, move_filter, targets, arguments).run(moved)
 
