@@ -150,8 +150,10 @@ def _can_go_on_unattended(consumer: ClientConsumer) -> bool:
     # A holder, such as a worker, reads the buffer itself, and closes a consumer whose call has failed.
     if consumer.held is not None or consumer.browsing:
         return False
-    # A detach returns whatever is in flight.
-    return not consumer.closed or bool(consumer.unsettled or consumer.in_transaction)
+    if not consumer.closed or consumer.unsettled or consumer.in_transaction:
+        return True
+    # A broker can be slow to requeue what was in flight at a detach. But a link would keep a subscription in use.
+    return not (consumer.destination.is_topic or consumer.keeps_unread)
 
 
 def _wait_for_discharge(session: ClientSession) -> Procedure[None]:

@@ -18,6 +18,7 @@ _SETUPS = {
     "context": {"is_context": True},
     "client": {"mode": AcknowledgeMode.CLIENT},
     "individual": {"mode": AcknowledgeMode.INDIVIDUAL, "prefetch": 0},
+    "narrow": {"mode": AcknowledgeMode.AUTO, "prefetch": 4},  # One new message is in flight, and one stays queued.
     "auto": {"mode": AcknowledgeMode.AUTO},
 }
 _TRANSACTED = ("transacted", "polling", "siblings", "always", "context")
@@ -262,7 +263,7 @@ async def unsubscribe(shop):
     await shop.end_early(lambda: shop.session.unsubscribe("reader"))
 
 
-@program(*_MIXED)
+@program(*_MIXED, "narrow")
 async def close_consumer(shop):
     await shop.end_early(shop.orders.close)
     shop.orders = await shop.create_consumer()

@@ -97,6 +97,7 @@ def test_early_ends_by_signals(name):
         ("commit_with_callback_transacted", "batched", "artemis", "cancel"),
         ("rollback_before_listening_transacted", "split", "bundled", "timeout"),
         ("rollback_before_polling_transacted", "split", "bundled", "timeout"),
+        ("close_consumer_narrow", "split", "bundled", "timeout"),
         ("create_consumer_auto", "split", "bundled", "cancel"),
         ("recover_client", "split", "bundled", "timeout"),
         ("recover_client", "split", "rabbitmq", "timeout"),
