@@ -15,6 +15,7 @@ from datetime import timedelta
 import pytest
 from hypothesis import HealthCheck, settings
 
+import jmsish
 from tests.support.locked_logging import no_logging_under_lock, records_under_lock  # noqa: F401
 from tests.support.repetition import find_repetitions
 from tests.support.rerun_skipped import pytest_addoption, pytest_configure  # noqa: F401
@@ -72,3 +73,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item.get_closest_marker("xdist_group") is None:
             item.add_marker(pytest.mark.xdist_group(item.path.stem))
+
+
+@pytest.fixture
+def broker():
+    with jmsish.EmbeddedBroker() as broker:
+        yield broker

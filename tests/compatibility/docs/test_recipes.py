@@ -160,12 +160,6 @@ class Shop:
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def shop(tmp_path, broker):
     return Shop(tmp_path, broker)
 

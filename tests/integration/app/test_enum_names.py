@@ -11,12 +11,6 @@ from tests.support.scenarios.enum_scenarios import EnumScenarios, create_member
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def url():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker.url
-
-
 class TestEnums(EnumScenarios):
     pass
 

@@ -6,14 +6,8 @@ import pytest
 
 import jmsish
 from jmsish.codec.states import ACCEPTED, AmqpError, Rejected
-from jmsish.testing import VirtualClock
 from tests.support.app import wait_for
 from tests.support.scripted_servicebus import LOCK_SECONDS, ScriptedServiceBus
-
-
-@pytest.fixture
-def clock():
-    return VirtualClock()
 
 
 @pytest.fixture(params=[True, False], ids=["standard", "basic"])

@@ -5,11 +5,9 @@ from __future__ import annotations
 import io
 import socket
 import sys
-from collections.abc import Iterator
 
 import pytest
 
-import jmsish
 from jmsish.cli.main import main
 from tests.support.cli.commands import Run, RunFailing
 
@@ -25,12 +23,6 @@ def local_resolver(monkeypatch):
         return resolve(host, *args, **kwargs)
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
-
-
-@pytest.fixture
-def broker() -> Iterator[jmsish.EmbeddedBroker]:
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
 
 
 @pytest.fixture

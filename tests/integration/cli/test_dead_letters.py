@@ -12,12 +12,6 @@ EVENTS = jmsish.Topic("events")
 MAIL = "jmsish.subscription.durable.global/mail"
 
 
-@pytest.fixture
-def connection(broker):
-    with jmsish.connect(broker.url) as connection:
-        yield connection
-
-
 def subscribe(connection, *names, topic=EVENTS):
     with connection.create_session() as session:
         for name in names:

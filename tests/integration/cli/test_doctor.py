@@ -38,11 +38,6 @@ def doctor(capfd: pytest.CaptureFixture[str]) -> Callable[..., Diagnosis]:
     return doctor
 
 
-@pytest.fixture(scope="module")
-def authority() -> trustme.CA:
-    return trustme.CA()
-
-
 def server_context(authority: trustme.CA, name: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert(name).configure_cert(context)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -14,12 +13,6 @@ from jmsish.conformance.registry import REGISTRY, scenario
 from jmsish.conformance.stage import MismatchError, Stage, expect_equal, expect_raises, script_word
 
 FAST = {"timeout": 5.0, "quiet": 0.01}
-
-
-@pytest.fixture
-def broker() -> Iterator[jmsish.EmbeddedBroker]:
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
 
 
 @pytest.mark.parametrize("each", conformance.scenarios(), ids=lambda each: each.name)

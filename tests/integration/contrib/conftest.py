@@ -3,14 +3,7 @@ from contextlib import closing
 import pytest
 from sqlalchemy import event
 
-import jmsish
 from tests.support.outbox.projects import SQLAlchemyProject
-
-
-@pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
 
 
 @pytest.fixture

@@ -17,7 +17,6 @@ import jmsish
 import jmsish.aio
 from jmsish.contrib.sqlalchemy import Outbox
 from tests.support.app import wait_for
-from tests.support.outbox.projects import SQLAlchemyProject
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 
 
@@ -28,18 +27,6 @@ class Base(DeclarativeBase):
 class Effect(Base):
     __tablename__ = "effects"
     name: Mapped[str] = mapped_column(primary_key=True)
-
-
-@pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
-def project(tmp_path):
-    with closing(SQLAlchemyProject(f"sqlite:///{tmp_path}/shop.db")) as project:
-        yield project
 
 
 @pytest.fixture

@@ -4,16 +4,10 @@ import pytest
 
 import jmsish
 from jmsish.monitoring import MonitoringServer, broker_metrics
-from jmsish.testing import VirtualClock
 from tests.support.app import wait_for
 from tests.support.monitoring import fetch, probes, scrape
 
 TEMPORARY = "jmsish.temporary.*"
-
-
-@pytest.fixture
-def clock():
-    return VirtualClock()
 
 
 @pytest.fixture

@@ -14,12 +14,6 @@ from tests.support.outbox.projects import SQLAlchemyProject
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def project(tmp_path, monkeypatch):
     monkeypatch.setattr(housekeeping, "_MIN_COUNT_INTERVAL", 0.02)
     with closing(SQLAlchemyProject(f"sqlite:///{tmp_path}/shop.db")) as project:

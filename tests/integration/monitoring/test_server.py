@@ -22,12 +22,6 @@ ENVIRONMENT = {**os.environ, "PYTHONPATH": str(ROOT)}
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def server(broker):
     with MonitoringServer("127.0.0.1:0", broker) as server:
         yield server

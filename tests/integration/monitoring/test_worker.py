@@ -20,12 +20,6 @@ from tests.support.monitoring import fetch, probes, report, scrape
 ORDERS = ("queue://orders", "bill")
 
 
-@pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
 def send(broker, *bodies):
     with jmsish.JMSTemplate(broker.url) as jms:
         for body in bodies:

@@ -5,18 +5,11 @@ from contextlib import closing, contextmanager
 import pytest
 from opentelemetry import baggage, context, trace
 
-import jmsish
 from jmsish import otel
 from jmsish.contrib import decode_row, rows
 from tests.support.app import take
 from tests.support.outbox.projects import SQLAlchemyProject
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, run_until
-
-
-@pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
 
 
 @pytest.fixture

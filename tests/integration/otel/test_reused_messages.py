@@ -10,12 +10,6 @@ from jmsish import otel
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def session(broker, recorder):
     telemetry = otel.Telemetry(tracer_provider=recorder.tracers, inject="properties")
     with jmsish.connect(broker.url, tracing=telemetry) as connection:

@@ -10,12 +10,6 @@ from tests.interop.support import TIMEOUT, wait_until
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def network(broker):
     with RouterNetwork("EA1-INT.A", routes={"work.": ("INT.A", broker.url)}) as network:
         yield network

@@ -11,12 +11,6 @@ from tests.support.presettled import send_presettled
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def url(broker):
     with RouterNetwork("INT.A", routes={"work.": ("INT.A", broker.url)}) as network:
         yield network["INT.A"].url

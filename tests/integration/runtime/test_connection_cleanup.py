@@ -62,11 +62,6 @@ def counter(uncollected: None, monkeypatch: pytest.MonkeyPatch) -> InstanceCount
     return InstanceCounter(monkeypatch)
 
 
-@pytest.fixture(scope="module")
-def authority() -> trustme.CA:
-    return trustme.CA()
-
-
 class Client:
     """A raw socket client with optional TLS and WebSocket framing."""
 

@@ -54,12 +54,6 @@ class Gate:
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def silent_url():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield f"amqp://127.0.0.1:{listener.getsockname()[1]}"

@@ -14,12 +14,6 @@ WORK = jmsish.Queue("work")
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def connection(broker):
     with jmsish.connect(broker.url) as connection:
         connection.create_session().create_producer(WORK).send("order")

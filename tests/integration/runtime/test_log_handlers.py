@@ -27,18 +27,6 @@ def handling(emit, name="jmsish"):
         logging.getLogger(name).removeHandler(handler)
 
 
-@pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
-def connection(broker):
-    with jmsish.connect(broker.url) as connection:
-        yield connection
-
-
 @pytest.mark.parametrize("form", ["{}", "failover:({})"])
 def test_a_handler_that_publishes_survives_a_lost_connection(broker, connection, form):
     consumer = connection.create_session().create_consumer("logs")

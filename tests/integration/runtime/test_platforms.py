@@ -43,12 +43,6 @@ HIDE_POSIX = """
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def tls(broker, tmp_path):
     """Return the URL of a TLS listener and the CA file for it."""
     ca, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -48,12 +48,6 @@ ENDINGS = {
 }
 
 
-@pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
 def fill(broker, name, count):
     with jmsish.connect(broker.url) as connection:
         producer = connection.create_session().create_producer(jmsish.Queue(name))

@@ -25,12 +25,6 @@ class SoftTimeLimit(Exception):
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def url(broker):
     return f"amqp://127.0.0.1:{broker.listen('127.0.0.1', 0).port}"
 

@@ -8,7 +8,6 @@ import jmsish
 from jmsish.cli.main import main
 from tests.interop.support import drain_queue, fill, on_brokers, slow
 from tests.support.app import TIMEOUT, run_until, wait_for
-from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.list_scenarios import collect
 from tests.support.scenarios.shared_commit_scenarios import numbers
 
@@ -17,12 +16,6 @@ pytestmark = on_brokers("rabbitmq:quorum")
 REPEATS = 25
 """By default, the queue deletes a message at its 21st return."""
 BODIES = numbers(30)
-
-
-@pytest.fixture
-def site(server):
-    with Site(server.url, *(server.create_queue() for _ in range(3))) as site:
-        yield site
 
 
 def pause(bodies, context):

@@ -9,20 +9,8 @@ import pytest
 import jmsish
 from tests.generated.accounting.incidents import Incident
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, retry_client_id, slow
-from tests.support.app import blocking_api, run_until, take, wait_for
-from tests.support.scenarios.blame_scenarios import BlameScenarios, Site
-
-
-@pytest.fixture(params=["sync", *slow("aio")])
-def app(request):
-    with blocking_api(request.param) as api:
-        yield api
-
-
-@pytest.fixture
-def site(server):
-    with Site(server.url, *(server.create_queue() for _ in range(3))) as site:
-        yield site
+from tests.support.app import run_until, take, wait_for
+from tests.support.scenarios.blame_scenarios import BlameScenarios
 
 
 @on_brokers("artemis")

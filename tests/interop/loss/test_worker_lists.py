@@ -10,8 +10,7 @@ import pytest
 
 import jmsish
 from tests.interop.support import drain_queue, on_brokers, slow
-from tests.support.app import TIMEOUT, blocking_api, run_until, take, wait_for
-from tests.support.scenarios.blame_scenarios import Site
+from tests.support.app import TIMEOUT, run_until, take, wait_for
 from tests.support.scenarios.list_scenarios import (
     ListScenarios,
     collect,
@@ -23,18 +22,6 @@ from tests.support.scenarios.list_scenarios import (
 from tests.support.scenarios.shared_commit_scenarios import begin_stop, numbers
 
 LARGE = 110_000
-
-
-@pytest.fixture(params=["sync", *slow("aio")])
-def app(request):
-    with blocking_api(request.param) as api:
-        yield api
-
-
-@pytest.fixture
-def site(server):
-    with Site(server.url, *(server.create_queue() for _ in range(3))) as site:
-        yield site
 
 
 @on_brokers("artemis", "classic-defaults", "rabbitmq:quorum", *slow("rabbitmq:classic", "broker-j"))

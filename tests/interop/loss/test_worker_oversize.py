@@ -8,16 +8,10 @@ import pytest
 
 import jmsish
 from tests.interop.support import TIMEOUT, fill, on_brokers, slow
-from tests.support.app import blocking_api, run_until, take, take_bodies, wait_for
+from tests.support.app import run_until, take, take_bodies, wait_for
 from tests.support.worker_time import WorkerTime
 
 MIB = 1 << 20
-
-
-@pytest.fixture(params=["sync", *slow("aio")])
-def app(request):
-    with blocking_api(request.param) as api:
-        yield api
 
 
 @on_brokers("classic-defaults")

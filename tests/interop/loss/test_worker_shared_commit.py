@@ -5,8 +5,8 @@ from collections import Counter
 import pytest
 
 import jmsish
-from tests.interop.support import on_brokers, slow
-from tests.support.app import blocking_api, run_until, take, take_bodies
+from tests.interop.support import on_brokers
+from tests.support.app import run_until, take, take_bodies
 from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.shared_commit_scenarios import (
     SharedCommitScenarios,
@@ -15,12 +15,6 @@ from tests.support.scenarios.shared_commit_scenarios import (
     hold_commits,
     numbers,
 )
-
-
-@pytest.fixture(params=["sync", *slow("aio")])
-def app(request):
-    with blocking_api(request.param) as api:
-        yield api
 
 
 @pytest.fixture

@@ -10,16 +10,10 @@ import jmsish
 import jmsish.aio.worker.unit
 from tests.interop.brokers.artemis import Artemis
 from tests.interop.loss.test_worker_causes import Flow, numbers
-from tests.interop.support import TIMEOUT, drain_queue, on_brokers, slow
-from tests.support.app import blocking_api, take, wait_for
+from tests.interop.support import TIMEOUT, drain_queue, on_brokers
+from tests.support.app import take, wait_for
 
 CUSTOMERS = [str(number) for number in range(40)]
-
-
-@pytest.fixture(params=["sync", *slow("aio")])
-def app(request):
-    with blocking_api(request.param) as api:
-        yield api
 
 
 class Shop:

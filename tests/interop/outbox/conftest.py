@@ -2,6 +2,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.interop.outbox.mysql import MariaDB
 from tests.interop.outbox.postgres import PostgreSQL
 from tests.support.outbox.outages import database_outage
 
@@ -21,3 +22,9 @@ def outage(project):
             yield
 
     return outage
+
+
+@pytest.fixture(scope="module")
+def mariadb():
+    with MariaDB() as server:
+        yield server

@@ -4,19 +4,12 @@ from contextlib import closing
 
 import pytest
 
-from tests.interop.outbox.mysql import MariaDB
 from tests.support.app import wait_for
 from tests.support.outbox.outages import SilencingProxy
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
 from tests.support.scenarios.outbox.held_claim_scenarios import create_worker, publish_orders
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(scope="module")
-def mariadb():
-    with MariaDB() as server:
-        yield server
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ import pytest
 
 import jmsish
 from tests.interop import fetch
-from tests.interop.outbox.mysql import MariaDB
 from tests.interop.support import ROOT, drain_queue, on_brokers
 from tests.support.app import take, wait_for
 from tests.support.outbox.projects import SQLAlchemyProject
@@ -109,12 +108,6 @@ def database(request, tmp_path):
     if request.param == "sqlite":
         return f"sqlite:///{tmp_path}/shop.db"
     return request.getfixturevalue("postgres" if request.param == "postgresql" else "mariadb").create_database()
-
-
-@pytest.fixture(scope="module")
-def mariadb():
-    with MariaDB() as server:
-        yield server
 
 
 def describe(message):

@@ -40,12 +40,6 @@ def tls() -> Iterator[ToyServer]:
     toy.stop()
 
 
-@pytest.fixture
-def broker() -> Iterator[jmsish.EmbeddedBroker]:
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
 @pytest.fixture(params=["vm", "tcp"])
 def url(request: pytest.FixtureRequest, broker: jmsish.EmbeddedBroker) -> str:
     return broker.url if request.param == "vm" else f"amqp://127.0.0.1:{broker.listen().port}"

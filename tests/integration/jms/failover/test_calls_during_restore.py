@@ -37,12 +37,6 @@ class Network(Relay):
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def network(broker):
     with closing(Network(("127.0.0.1", broker.listen().port))) as network:
         yield network

@@ -19,12 +19,6 @@ CLOUD_EVENT = "application/cloudevents+json"
 
 
 @pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
-@pytest.fixture
 def url(broker):
     return broker.url
 

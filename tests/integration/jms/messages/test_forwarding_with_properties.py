@@ -9,12 +9,6 @@ ORIGINAL = {"tenant": "acme", "JMSXGroupID": "7", "step": 1}
 
 
 @pytest.fixture
-def url():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker.url
-
-
-@pytest.fixture
 def session(url):
     with jmsish.connect(url) as connection:
         yield connection.create_session(transacted=True)

@@ -7,12 +7,6 @@ import jmsish
 QUEUE, NAME = jmsish.Queue("q"), "x-request-id"
 
 
-@pytest.fixture
-def url():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker.url
-
-
 def test_error_names_the_option(url):
     with jmsish.connect(url) as connection, pytest.raises(ValueError, match="jms.validatePropertyNames=false"):
         connection.create_session().create_producer(QUEUE).send("", properties={NAME: 1})

@@ -6,12 +6,6 @@ import jmsish
 from tests.support.app import TIMEOUT, take
 
 
-@pytest.fixture
-def broker():
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
 def test_json_and_reply_headers(broker):
     headers = {"correlation_id": "c", "reply_to": "topic://replies"}
     with jmsish.create_context(broker.url) as context, jmsish.connect(broker.url) as connection:

@@ -28,12 +28,6 @@ from tests.support.broker.topology import (
 from tests.support.broker.world import World
 from tests.support.effort import examples
 
-
-@pytest.fixture
-def topology() -> Topology:
-    return Topology()
-
-
 # --- Bind and unbind
 
 

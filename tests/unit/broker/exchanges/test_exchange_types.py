@@ -19,12 +19,6 @@ from tests.support.broker.pubsub import condition, send_one, subject
 from tests.support.broker.topology import TYPES, Topology, app_properties, arguments_for, encode_text, names, put
 from tests.support.broker.world import Clock, World, body_of, in_transaction
 
-
-@pytest.fixture
-def topology() -> Topology:
-    return Topology()
-
-
 # --- Names and types
 
 

@@ -36,11 +36,6 @@ from tests.support.broker.topology import Raw, Topology, app_properties, headers
 
 
 @pytest.fixture
-def topology() -> Topology:
-    return Topology()
-
-
-@pytest.fixture
 def exchange(topology: Topology) -> Exchange:
     return topology.declare("h", "headers")
 

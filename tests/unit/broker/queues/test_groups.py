@@ -11,11 +11,6 @@ from jmsish.codec.message import AMQP_VALUE, ReceivedMessage, encode_message
 from tests.support.broker.queue_rig import FakeConsumer, QueueRig
 
 
-@pytest.fixture
-def rig() -> QueueRig:
-    return QueueRig()
-
-
 def two_consumers(rig: QueueRig, credit: int = 10, **options: object) -> tuple[FakeConsumer, FakeConsumer]:
     first = rig.consumer(credit, **options)
     second = rig.consumer(credit, **options)

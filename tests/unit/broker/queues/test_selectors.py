@@ -24,11 +24,6 @@ class PrefixSelector:
         return payload.startswith(self.prefix)
 
 
-@pytest.fixture
-def rig() -> QueueRig:
-    return QueueRig()
-
-
 def test_unmatched_messages_stay_in_order(rig: QueueRig) -> None:
     rig.send("red1", "blue1", "red2", "blue2")
     red = rig.consumer(10, selects=PrefixSelector("red"))

@@ -24,12 +24,6 @@ def url(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, broker:
     return f"amqp://127.0.0.1:{broker.listen().port}"
 
 
-@pytest.fixture
-def broker() -> Any:
-    with jmsish.EmbeddedBroker() as broker:
-        yield broker
-
-
 @pytest.mark.slow
 def test_large_stream_round_trip(url: str) -> None:
     with jmsish.connect(url, stream_threshold=10_000) as connection:

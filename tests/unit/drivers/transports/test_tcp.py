@@ -7,7 +7,6 @@ import os
 import socket
 import struct
 import threading
-from collections.abc import Iterator
 
 import pytest
 
@@ -17,13 +16,6 @@ from jmsish.errors import ConnectionLostError
 from tests.support.drivers.server import TIMEOUT, ToyServer
 from tests.support.platforms import WINDOWS
 from tests.support.relay import vacant_port
-
-
-@pytest.fixture
-def silent() -> Iterator[socket.socket]:
-    """Yield a listening socket that never replies."""
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        yield listening
 
 
 def pair(silent: socket.socket) -> tuple[SocketTransport, socket.socket]:

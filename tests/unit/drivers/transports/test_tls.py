@@ -6,7 +6,6 @@ import logging
 import socket
 import ssl
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -171,12 +170,6 @@ def test_tls_to_a_plain_port(tcp: ToyServer) -> None:
     expected = rf"^cannot connect to 127\.0\.0\.1:{tcp.port}: TLS: the peer does not speak TLS"
     with pytest.raises(ConnectionLostError, match=expected):
         connect_tcp("127.0.0.1", tcp.port, timeout=TIMEOUT, ssl_context=client_context())
-
-
-@pytest.fixture
-def silent() -> Iterator[socket.socket]:
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        yield listening
 
 
 def test_handshake_timeout(silent: socket.socket) -> None:
