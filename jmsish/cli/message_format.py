@@ -86,8 +86,8 @@ def parse_json_message(line: str) -> jmsish.Message:
     return _infer_message(_parse_line(line))
 
 
-def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
-    """Return the message in an envelope, and those of its headers that a sender can set."""
+def parse_envelope(line: str, target: str = "") -> tuple[jmsish.Message, dict[str, str]]:
+    """Return the message in an envelope, and those of its headers that a sender can set. It goes to `target`."""
     envelope = _parse_line(line)
     if not isinstance(envelope, dict) or "body" not in envelope:
         raise ValueError('expected an envelope: a JSON object with a "body", as written by `jmsish receive --json`')
@@ -97,13 +97,18 @@ def parse_envelope(line: str) -> tuple[jmsish.Message, dict[str, str]]:
     headers = {_header_name(name): str(value) for name, value in headers.items() if value is not None}
     if unknown := headers.keys() - _HEADER_NAMES.values():
         raise ValueError(f'unknown header {min(unknown)!r:.60}: use "properties", or one of {", ".join(HEADERS)}')
-    # Only a saved message has a delivery count. Artemis has seen its duplicate ID, and would silently discard the copy.
-    if "delivery-count" in headers:
+    # Artemis would silently discard a copy at the address that has seen its ID. Elsewhere, the ID makes a rerun safe.
+    if "destination" in headers and _to_address(headers["destination"]) == _to_address(target):
         message._properties.pop("_AMQ_DUPL_ID", None)
     # An envelope shows the default for a message without a priority. Stating it would raise its rank on RabbitMQ.
     if headers.get("priority") == str(DEFAULT_PRIORITY):
         del headers["priority"]
     return message, {name: value for name, value in headers.items() if name in HEADERS}
+
+
+def _to_address(destination: str) -> str:
+    """Return a destination's name without its scheme, and without the queue of Artemis's `ADDRESS::QUEUE`."""
+    return destination.rpartition("://")[2].partition("::")[0]
 
 
 def _section(envelope: dict[str, Any], key: str) -> dict[str, Any]:

@@ -224,7 +224,7 @@ def parse_lines(lines: Iterable[tuple[str, str]], arguments: argparse.Namespace)
             continue
         try:
             if arguments.envelope:
-                message, headers = message_format.parse_envelope(text)
+                message, headers = message_format.parse_envelope(text, arguments.destination)
             elif arguments.json:
                 message, headers = message_format.parse_json_message(text), {}
             else:

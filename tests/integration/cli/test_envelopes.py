@@ -108,11 +108,13 @@ def test_invalid_group_sequence_is_an_error(broker, run_failing):
     assert status == 1 and "'first'" in error
 
 
-@pytest.mark.parametrize(("options", "expected"), [((), {}), (("--property=_AMQ_DUPL_ID=8",), {"_AMQ_DUPL_ID": "8"})])
-def test_saved_duplicate_id_is_not_resent(broker, run, options, expected):
+@pytest.mark.parametrize(
+    ("target", "options", "expected"), [("q", (), None), ("q", ("--property=_AMQ_DUPL_ID=8",), "8"), ("copy", (), "7")]
+)
+def test_saved_duplicate_id_is_not_sent_back_to_its_destination(broker, run, target, options, expected):
     run("send", broker.url, "q", "-m", "a", "--property=_AMQ_DUPL_ID=7")
-    run("send", broker.url, "copy", "--envelope", *options, stdin=run("browse", broker.url, "q", "--json"))
-    assert json.loads(run("browse", broker.url, "copy", "--json"))["properties"] == expected
+    run("send", broker.url, target, "--envelope", *options, stdin=run("receive", broker.url, "q", "-n", "1", "--json"))
+    assert json.loads(run("browse", broker.url, target, "--json"))["properties"].get("_AMQ_DUPL_ID") == expected
 
 
 def test_new_envelope_keeps_duplicate_id(broker, run):
