@@ -109,6 +109,8 @@ def test_the_suite_notices_a_record_under_either_lock(broker, connection, record
 def test_an_engine_bug_is_logged_with_its_traceback(connection, monkeypatch):
     records = queue.SimpleQueue()
     monkeypatch.setattr(connection._core.engine, "_read_frames", lambda data, position: 1 / 0)
+    # As in a broker's engine. A client's passes the exception on, since it may be a signal handler's.
+    connection._core.engine.raises_unexpected_errors = False
 
     with handling(records.put, "jmsish.client"):
         with pytest.raises(jmsish.ConnectionLostError, match="ZeroDivisionError"):
@@ -117,8 +119,10 @@ def test_an_engine_bug_is_logged_with_its_traceback(connection, monkeypatch):
         assert records.get(timeout=WAIT).exc_info[0] is ZeroDivisionError
 
 
-def test_a_client_bug_is_the_cause_of_the_lost_connection(connection, monkeypatch):
-    monkeypatch.setattr(connection._core, "receive", lambda data: 1 / 0)
+@pytest.mark.parametrize("function", ["receive", "_read_frames"])
+def test_a_client_bug_is_the_cause_of_the_lost_connection(connection, monkeypatch, function):
+    owner = connection._core if function == "receive" else connection._core.engine
+    monkeypatch.setattr(owner, function, lambda *_: 1 / 0)
 
     with pytest.raises((ZeroDivisionError, jmsish.ConnectionLostError)):
         connection.create_session()

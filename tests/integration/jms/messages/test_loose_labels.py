@@ -23,7 +23,8 @@ async def test_message_with_only_a_ttl_does_not_expire_in_the_buffer(api: Api, m
     later = int(core.clock()) + 3600
     monkeypatch.setattr(core, "clock", lambda: later)
     (message,) = await expect(consumer, "m2")
-    assert message.jms_expiration == (later + 600) * 1000
+    # The broker has deducted the time that the message spent in its queue.
+    assert later * 1000 < message.jms_expiration <= (later + 600) * 1000
 
 
 @pytest.mark.parametrize(
