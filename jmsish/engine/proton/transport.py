@@ -23,7 +23,7 @@ class ProtonTransport:
         self.connection = pn.connection()
         self.pointer = pn.transport()
         self.failed = False
-        self._finalizer = weakref.finalize(self, _free, self.pointer, self.connection)
+        self._finalizer = weakref.finalize(self, _Orphan, self.pointer, self.connection)
         self._finalizer.atexit = False  # Daemon threads may still use the connection at exit.
         self._buffer: Any = ctypes.create_string_buffer(_BUFFER_SIZE)  # Slices are bytes, contrary to the type stubs.
         self._address = Pointer(ctypes.addressof(self._buffer))
@@ -35,7 +35,8 @@ class ProtonTransport:
         self.take_output()
 
     def free(self) -> None:
-        self._finalizer()
+        if self._finalizer.detach():
+            _free(self.pointer, self.connection)
 
     def push(self, data: bytes) -> None:
         """Have Proton parse ``data``. If Proton stops accepting input, the rest is dropped without an error."""
@@ -100,6 +101,17 @@ class ProtonTransport:
             if pn.link_recv(link, Pointer(ctypes.addressof(ctypes.c_char.from_buffer(buffer))), size) == size:
                 return bytes(buffer)
         self.reject(f"a transfer with a payload of {size} bytes")
+
+
+class _Orphan:
+    """Frees a collected transport's memory in the next garbage collection.
+
+    The current one has yet to finalize the connection's suspended generators, whose clean-up can still write frames.
+    """
+
+    def __init__(self, transport: Pointer, connection: Pointer) -> None:
+        self._cycle = self  # Leaves this object to the collector.
+        weakref.finalize(self, _free, transport, connection).atexit = False
 
 
 def _free(transport: Pointer, connection: Pointer) -> None:

@@ -1,6 +1,7 @@
 """The Proton backend behaves like the native one, including where Proton alone would not."""
 
 import ctypes
+import gc
 import random
 
 import pytest
@@ -228,3 +229,31 @@ class RandomRun:
 @pytest.mark.parametrize("seed", range(30))
 def test_random_operations_give_the_same_events_as_native(seed):
     assert RandomRun("proton", seed).log == RandomRun("native", seed).log
+
+
+def test_collected_transport_outlives_the_generators_that_use_it(monkeypatch):
+    from jmsish.engine.proton import transport as module
+
+    events = []
+    free = module._free
+    transport = module.ProtonTransport()
+    own_pointer = transport.pointer
+
+    def record_free(pointer, connection):
+        if pointer is own_pointer:
+            events.append("freed")
+        free(pointer, connection)
+
+    def use(transport):
+        try:
+            yield
+        finally:
+            events.append("used")
+
+    monkeypatch.setattr(module, "_free", record_free)
+    transport.user = use(transport)
+    next(transport.user)
+    del transport
+    gc.collect()
+    gc.collect()
+    assert events == ["used", "freed"]
