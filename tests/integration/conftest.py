@@ -1,5 +1,4 @@
 import pytest
-import trustme
 
 import jmsish
 from jmsish.testing import VirtualClock
@@ -13,6 +12,8 @@ def connection(broker):
 
 @pytest.fixture(scope="module")
 def authority():
+    import trustme  # The tests on the distribution's Proton run without it.
+
     return trustme.CA()
 
 

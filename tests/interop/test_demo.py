@@ -14,13 +14,16 @@ def engine(request, monkeypatch):
     if request.param == "proton":
         pytest.importorskip("proton", reason="needs the proton extra")
     monkeypatch.setenv("JMSISH_ENGINE", request.param)
+    return request.param
 
 
 @on_brokers("artemis")
 @pytest.mark.parametrize("name", ["commit_and_rollback", "client_acknowledge", "transacted_worker"])
 def test_example_prints_the_same_as_on_the_bundled_broker(server, engine, name):
     command = [sys.executable, ROOT / "examples" / f"{name}.py"]
-    assert subprocess.check_output([*command, server.url], text=True) == subprocess.check_output(command, text=True)
+    # Only the bundled broker has an engine to name.
+    expected = subprocess.check_output(command, text=True).removeprefix(f"broker engine: {engine}\n")
+    assert subprocess.check_output([*command, server.url], text=True) == expected
 
 
 @on_brokers("artemis")
