@@ -82,7 +82,7 @@ class ConnectionOptions(ValidatedOptions):
     send_timeout: float | None = option(None, _TIMEOUT)
     """Seconds for a send, including any wait for credit. None is unlimited."""
     close_timeout: float | None = option(60, _TIMEOUT)
-    """Seconds for a whole close, including running listeners and callbacks. None is unlimited."""
+    """Seconds for a whole close. Only a consumer's waits longer, for its running listener. None is unlimited."""
     idle_timeout: float = option(60, seconds(optional=False))
     """Seconds of broker silence after which the connection is lost; 0 disables the check. The client advertises half
     this (AMQP 2.4.5), which Broker-J rejects below one second."""
