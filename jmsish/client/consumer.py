@@ -640,13 +640,13 @@ class ClientConsumer(LinkOwner):
 
     def _wait_for_delivery(self, deadline: float | None) -> Procedure[bool]:
         """Wait for `wake_receiver`. Return False on timeout."""
-        if self.session.check_caller is not None:
-            self.session.check_caller()
         waiter: Future[None] = StepFuture()
         self.waiter = waiter
         engine_session = self.session.engine_session
         engine_session.set_waiting(True)
         try:
+            if self.session.check_caller is not None:
+                self.session.check_caller()
             yield waiter, deadline
         except OperationTimeoutError:
             return False

@@ -122,6 +122,22 @@ def test_task_of_a_failed_block_stays_out_of_the_next_transaction(work):
     assert list_invoices(program) == ["m1", "m2"]
 
 
+def test_refused_receive_takes_no_message_from_another_consumer():
+    async def program(shop):
+        other = await shop.session.create_consumer("orders")
+        with pytest.raises(KeyError):
+            async with shop.session.transaction():
+                task = asyncio.create_task(wait_for_message(shop))
+                await asyncio.sleep(1)
+                raise KeyError
+        with pytest.raises(jmsish.IllegalStateError, match="TaskGroup"):
+            await task
+        shop.orders = other
+        await shop.bill_the_rest()
+
+    assert list_invoices(program) == ["m1", "m2"]
+
+
 @pytest.mark.parametrize("end", ["rollback", "commit of a block"])
 def test_refused_end_returns_the_order_when_the_other_call_ends(end):
     async def program(shop):
