@@ -759,10 +759,12 @@ class ClientConnection:
 
     def authorise(self, address: str | None) -> Procedure[None]:
         """Present a token for `address` if claims-based security is enabled, retrying after a reconnect."""
-        while self.cbs is not None:
+        while (cbs := self.cbs) is not None:
             yield from self.wait_online()
+            if cbs is not self.cbs:  # Each broker has its own, or none.
+                continue
             try:
-                yield from self.cbs.authorise(address)
+                yield from cbs.authorise(address)
             except Interrupted:
                 continue
             if not self.offline:

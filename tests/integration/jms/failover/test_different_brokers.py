@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -9,6 +10,9 @@ from typing import Any
 import pytest
 
 import jmsish
+import jmsish.aio
+from tests.generated.sweep.faults import DOWN, HOST, Proxy
+from tests.generated.sweep.simulation import SimulatedBroker, simulate
 from tests.support.jms.api import Api
 from tests.support.jms.steps import expect, send
 
@@ -51,6 +55,22 @@ async def test_only_one_broker_needs_tokens(api: Api, start_broker: Any, order: 
     await fail_over(api, connection, service_bus if order == 1 else plain)
     await send(connection, "orders", "m1")
     await expect(consumer, "m1")
+
+
+def test_token_request_ends_at_a_broker_that_needs_none() -> None:
+    async def program() -> None:
+        loop = asyncio.get_running_loop()
+        proxy = Proxy(SimulatedBroker({"queues": {"orders": {}}}, profile="servicebus").port)
+        first = f"amqp://root:secret@{HOST}:{loop.listen(proxy.accept)}?jms.cbs=true"
+        async with jmsish.aio.connect(f"failover:({first},{SimulatedBroker({}).url})") as connection:
+            session = await connection.create_session()
+            proxy.connections[0].ends[DOWN].is_paused = True
+            loop.call_later(1, proxy.connections[0].cut)
+            await (await session.create_producer("orders")).send("m1")
+            assert connection.metadata.profile.name == "jmsish"
+            await expect(await session.create_consumer("orders"), "m1")
+
+    simulate(program())
 
 
 async def test_broker_that_allows_too_few_sessions_is_skipped(api: Api, start_broker: Any) -> None:
