@@ -362,6 +362,11 @@ class Job:
     def record_send_error(self, error: Exception) -> None:
         self.failure = classify_send(error, self._connection.vendor.busy_conditions)
 
+    def discard_result(self) -> None:
+        """Have the handler called again, without using an attempt, unless the inbox has committed its call."""
+        if self.context is not None and self.context._outcome is None:
+            self.sends = None
+
     def record_refused_commit(self, error: JMSError | None) -> None:
         """Record that the broker has refused a commit, and has taken the message back.
 

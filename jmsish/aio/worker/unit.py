@@ -469,7 +469,10 @@ class Unit:
         # counts against the message, because the check above has shown that the consumer has survived.
         if job.failure is not None:
             is_removal_refused = job.removal is not None and job.failure.cause is Cause.FAILED
+            was_handled = not job.needs_handler and job.removal is None
             self._decide(job)
+            if was_handled and job.needs_handler:
+                self._repeat_group(job)
             if is_removal_refused and job.backoff is not None and self._receiver.held.has_locks:
                 return self._leave_locked(job)
         if job.backoff is not None:
@@ -477,6 +480,12 @@ class Unit:
             await self._back_off(job)
         await self._attempt(job, careful=True)
         await self._commit()
+
+    def _repeat_group(self, job: Job) -> None:
+        """Have the later messages of a job's group in the batch handled again too, so that their calls come last."""
+        for later in self._jobs[1:]:
+            if job.group is not None and later.group == job.group:
+                later.discard_result()
 
     def _leave_locked(self, job: Job) -> None:
         """Go on without a message whose dead letter was refused. The broker redelivers it when its lock expires."""

@@ -175,3 +175,28 @@ def test_batch_stays_within_the_transaction_limit_of_service_bus(broker, monkeyp
         assert take_bodies(broker.url, "out", 600)[::2] == bodies
     assert max(sizes) == 99
     assert len(sizes) == 300
+
+
+@pytest.mark.parametrize(
+    ("refusals", "expected"),
+    [(1, ["open", "pay", "other", "open", "pay"]), (3, ["open", "pay", "other", "open", "open", "pay"])],
+)
+def test_group_is_handled_again_behind_the_retry_of_a_refused_send(broker, worker, jms, refusals, expected):
+    broker.declare_queue("reminders", delayed_delivery=False)
+    calls = []
+
+    @worker.listener("in", batch_size=3, backoff=0, max_attempts=3)
+    def apply(step: str, context):
+        calls.append(step)
+        if step == "open":
+            context.send("reminders", step, delivery_delay=60 if context.attempt <= refusals else 0)
+        else:
+            context.send("out", f"{step} {context.attempt}")
+
+    for step, group in ("open", "A"), ("pay", "A"), ("other", "B"):
+        jms.send("in", step, properties={"JMSXGroupID": group})
+    with worker:
+        broker.queue("in").wait_for_depth(0)
+    assert calls == expected
+    assert take_bodies(broker.url, "out", 2) == ["pay 1", "other 1"]
+    assert broker.queue("out").depth == 0
