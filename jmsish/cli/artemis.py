@@ -20,7 +20,6 @@ from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
-from jmsish.destination import wire_name
 from jmsish.options import ConnectionTarget
 from jmsish.sync.connection import _connect
 
@@ -46,13 +45,7 @@ class ArtemisManagement:
         return self._ask(lambda admin: admin.list_queues("address", address))
 
     def find_unreachable(self, target: jmsish.Destination) -> ArtemisQueue | None:
-        """Return the queue of a target's name, if the existing address of that name leads nowhere."""
-        name = self._ask(lambda admin: admin._remove_prefix(wire_name(target, self._connection._core.prefixes)))
-        queue = self.find_queue(name)
-        # The bindings include diverts.
-        if queue is None or queue.address == name or self._request(f"address.{name}", "getBindingNames"):
-            return None
-        return queue
+        return self._ask(lambda admin: admin.find_unreachable(target))
 
     def is_bound(self, queue: ArtemisQueue, address: str) -> bool:
         """Return whether an existing address routes to the queue, whose own address may be a wildcard."""

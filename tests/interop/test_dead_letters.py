@@ -209,6 +209,16 @@ class TestQueueWithAnotherAddress:
         assert drain_queue(server.url, jmsish.Queue(name), 1) == ["event"]
 
 
+@artemis_only
+def test_replay_reaches_a_queue_whose_wildcard_covers_its_name(server, connection):
+    name = unique("orders")
+    settings = {"name": name, "address": f"{name}.#", "routing-type": "ANYCAST", "auto-create-address": True}
+    ArtemisManagement(connection)._request("broker", "createQueue", json.dumps(settings))
+    send_letter(connection, f"dead.{name}", name, jmsish_original_destination=f"queue://{name}")
+    assert main(["move", server.url, f"dead.{name}"]) == 0
+    assert drain_queue(server.url, jmsish.Queue(name), 1) == ["event"]
+
+
 @pytest.mark.slow
 def test_move_needs_only_one_session_of_artemis(tmp_path):
     limit = '<resource-limit-setting match="admin"><max-connections>1</max-connections></resource-limit-setting>'

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import astuple
@@ -24,6 +25,7 @@ from jmsish.client.vendors.artemis.settings import ArtemisSettings
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.termini import Source, Target
+from jmsish.destination import Destination
 from jmsish.engine.link import Link
 from jmsish.engine.session import EngineSession
 from jmsish.errors import InvalidDestinationError, JMSError, JMSSecurityError, UnsupportedFeatureError
@@ -197,6 +199,15 @@ class ArtemisAdmin(QueueAdmin):
             return queue
         return None
 
+    def find_unreachable(self, target: Destination) -> Procedure[ArtemisQueue | None]:
+        """Return the queue of a target's name, if the existing address of that name leads nowhere."""
+        name = yield from self._remove_prefix(self.resolve(target))
+        for queue in (yield from self.list_queues("name", name)):
+            # The bindings include diverts, but a wildcard's queue only after the first message.
+            if not _covers(queue.address, name) and not (yield from self.request(f"address.{name}", "getBindingNames")):
+                return queue
+        return None
+
     def _warn_of_prefix(self, name: str, action: str) -> Procedure[None]:
         """Warn if sends reach another queue. Acting on that instead would let a clean-up delete real messages."""
         if (short := (yield from self._remove_prefix(name))) != name:
@@ -283,6 +294,13 @@ class ArtemisAdmin(QueueAdmin):
             return result
         error_class = JMSSecurityError if str(result).startswith(_NO_PERMISSION) else _OperationFailed
         raise error_class(f"cannot {action}: {result}", scope="link", description=str(result))
+
+
+def _covers(pattern: str, address: str) -> bool:
+    """Return whether a queue's address, which may have Artemis's default wildcards, covers another address."""
+    wildcards = {"*": r"\.[^.]*", "#": r"(?:\..*)?"}
+    expression = "".join(wildcards.get(word) or re.escape(f".{word}") for word in pattern.split("."))
+    return re.fullmatch(expression, f".{address}") is not None
 
 
 def _is_denial(error: JMSError) -> bool:
