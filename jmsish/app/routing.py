@@ -14,6 +14,7 @@ from jmsish.app.handlers import Handler
 from jmsish.app.listener_state import ListenerState
 from jmsish.app.middleware import InboxMiddleware, Middleware, Pipeline, check_takes_lists
 from jmsish.app.policy import RetryPolicy
+from jmsish.app.retry_route import RetryRoute
 from jmsish.app.unrouted_sends import UnroutedSends
 from jmsish.destination import Destination, Queue
 from jmsish.message import Message
@@ -192,9 +193,11 @@ class Dispatcher:
     retry_queue: Destination | None = None
     """Where delayed copies go, if any listener has ``retry="requeue"``."""
     state: ListenerState = field(init=False)
+    retry_route: RetryRoute = field(init=False)
 
     def __post_init__(self) -> None:
         self.state = ListenerState(self.flow.concurrency)
+        self.retry_route = RetryRoute(self.source.destination)
 
     @property
     def default_listener(self) -> Listener:

@@ -6,16 +6,19 @@ import math
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from jmsish._api.deadline import Deadline
-from jmsish.aio.connection import Connection
+from jmsish.aio.connection import Connection, _connect
 from jmsish.aio.consumer import MessageConsumer
 from jmsish.aio.pool import ManagedConnection
 from jmsish.aio.producer import MessageProducer
 from jmsish.aio.session import Session
 from jmsish.aio.session_guard import SessionGuard
 from jmsish.app.context import OutgoingMessage
+from jmsish.app.settings import ConnectionSettings
+from jmsish.client.connection import ClientConnection
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq.declare import Declarer
@@ -51,6 +54,13 @@ class Client:
     async def declare(self, request: Callable[[Declarer], Procedure[_T]]) -> _T | None:
         """Make a request to declare or find queues, if the ``declare`` option applies. Otherwise return None."""
         return await self.run(declare(self.core, request))
+
+    async def run_apart(self, settings: ConnectionSettings, request: Callable[[ClientConnection], Procedure[_T]]) -> _T:
+        """Run a request on a further connection, because Artemis closes one that exceeds its user's session limit."""
+        broker = settings.target if self.core.failover is None else self.core.failover.current
+        target = replace(broker, client_id=None, options=self.options)
+        async with await _connect(target, settings.keywords.get("ssl_context"), start=True) as connection:
+            return await connection._driver.run(request(connection._core))
 
     def abandon_send(self, outcome: Future[Any]) -> None:
         self.connection._driver.call(self.core.abandon_send, outcome)

@@ -7,10 +7,13 @@ import math
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, TypeVar
 
 from jmsish._api.deadline import Deadline
 from jmsish.app.context import OutgoingMessage
+from jmsish.app.settings import ConnectionSettings
+from jmsish.client.connection import ClientConnection
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.vendors import vendor_of
 from jmsish.client.vendors.rabbitmq.declare import Declarer
@@ -19,7 +22,7 @@ from jmsish.codec.message.forwarding import EncodedMessage
 from jmsish.destination import Destination
 from jmsish.errors import JMSError
 from jmsish.modes import DeliveryMode
-from jmsish.sync.connection import Connection
+from jmsish.sync.connection import Connection, _connect
 from jmsish.sync.consumer import MessageConsumer
 from jmsish.sync.pool import ManagedConnection
 from jmsish.sync.producer import MessageProducer
@@ -52,6 +55,13 @@ class Client:
     def declare(self, request: Callable[[Declarer], Procedure[_T]]) -> _T | None:
         """Make a request to declare or find queues, if the ``declare`` option applies. Otherwise return None."""
         return self.run(declare(self.core, request))
+
+    def run_apart(self, settings: ConnectionSettings, request: Callable[[ClientConnection], Procedure[_T]]) -> _T:
+        """Run a request on a further connection, because Artemis closes one that exceeds its user's session limit."""
+        broker = settings.target if self.core.failover is None else self.core.failover.current
+        target = replace(broker, client_id=None, options=self.options)
+        with _connect(target, settings.keywords.get("ssl_context"), start=True) as connection:
+            return connection._driver.run(request(connection._core))
 
     def abandon_send(self, outcome: Future[Any]) -> None:
         self.connection._driver.call(self.core.abandon_send, outcome)

@@ -24,7 +24,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
@@ -319,6 +319,8 @@ class Unit:
             with self._receiver.consumer.processing(job.message):
                 if is_sending:
                     job.capture_variables()
+                    if job.removal is not None and job.removal.action is Action.REQUEUE:
+                        self._check_retry_route(job)
                 else:
                     is_sending = self._call_handler(job)
                 if is_sending:
@@ -342,6 +344,23 @@ class Unit:
             failure, self._early_commit_error = self._early_commit_error, None
             raise failure
         return is_sent
+
+    def _check_retry_route(self, job: Job) -> None:
+        """Raise if the broker would accept a job's delayed copy, but discard it. The message is then held instead."""
+        client = self._committer.client
+        route = self._dispatcher.retry_route
+        if client.profile.name != "artemis" or not route.is_in_doubt(job.message):
+            return
+        if not route.has_asked:
+            self._services.preparation_lock.acquire()
+            try:
+                if not route.has_asked:
+                    with suppress(JMSError):
+                        client.run_apart(self._services.connection.settings, route.ask)
+                    route.has_asked = True
+            finally:
+                self._services.preparation_lock.release()
+        route.check(job.message)
 
     def _get_permit(self, job: Job) -> bool:
         """Wait until the handler may be called. That takes a permit and, for a suspect, also the turn.
