@@ -189,8 +189,8 @@ class MessageList:
 _NO_LISTENER = ListenerFacts()
 # The slots of a ListenerContext that are not pickled.
 _RUNTIME_SLOTS = (
-    "_assigned_failed", "_assigned_messages", "_failed_by_index", "_listener", "_message_list", "_offset", "_outcome",
-    "_savepoint", "_silence_advice", "_variables", "_waiting_since", "_waits_for_pool",
+    "_assigned_failed", "_assigned_messages", "_failed_by_index", "_has_dropped_sends", "_listener", "_message_list",
+    "_offset", "_outcome", "_savepoint", "_silence_advice", "_variables", "_waiting_since", "_waits_for_pool",
 )  # fmt: skip
 
 current_context: ContextVar[ListenerContext | None] = ContextVar("jmsish_listener_context", default=None)
@@ -226,6 +226,7 @@ class ListenerContext:
         self._failed_by_index: dict[int, Exception] = {}
         self._listener = _NO_LISTENER
         self._variables: Context | None = None  # as the innermost code left them
+        self._has_dropped_sends = False  # the call was cancelled, but its thread is still inside the inbox
         # The inbox sets the next five attributes.
         self._outcome: Outcome | None = None
         self._savepoint: Callable[[Callable[[], Any]], Any] | None = None  # makes a call, and undoes it if it raises

@@ -133,12 +133,16 @@ class _InnerCall:
         self._earlier_sends = len(self._context.sent)
         self._earlier_failures = self._context._failed_by_index.copy()
         self._context._variables = None
+        self._is_outside_inbox = not self._context._is_inside_inbox
 
     def __exit__(self, error_class: type[BaseException] | None, *_: object) -> None:
         context = self._context
         if context._variables is None:  # keep the innermost values, before middleware resets them
             context._variables = copy_context()
         if error_class is not None and context._outcome is None:
+            # A cancellation does not stop a plain handler's thread. Its inbox must not commit without these sends.
+            if self._is_outside_inbox and context._is_inside_inbox and len(context.sent) > self._earlier_sends:
+                context._has_dropped_sends = True
             # The middleware may catch the error. The message is then committed, and must not carry the failed call's
             # sends.
             del context.sent[self._earlier_sends :]

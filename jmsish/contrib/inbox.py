@@ -249,6 +249,7 @@ class Attempt:
 
     def __enter__(self) -> Self:
         self.context.state[_IN_USE] = True
+        self.context._has_dropped_sends = False
         self.context._begin_wait()
         return self
 
@@ -360,6 +361,9 @@ class Attempt:
         """
         context = self.context
         sends = context.sent[self._first_send :]
+        # Check after the copy, because the event loop sets this before it drops the sends.
+        if context._has_dropped_sends:
+            raise IllegalStateError("the call was cancelled while its handler was running, and its sends were dropped")
         context.sent[self._first_send :] = [each for each in sends if _is_temporary(each.destination)]
         reply = create_reply(context, result)
         if reply is not None and not _is_temporary(reply.destination):

@@ -4,6 +4,7 @@ import asyncio
 import re
 import sqlite3
 import sys
+import threading
 import time
 from contextlib import closing, suppress
 
@@ -16,7 +17,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sess
 import jmsish
 import jmsish.aio
 from jmsish.contrib.sqlalchemy import Outbox
-from tests.support.app import wait_for
+from tests.support.app import TIMEOUT, wait_for
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 
 
@@ -91,6 +92,42 @@ def test_plain_handler_under_an_async_inbox_gets_one_warning_and_still_runs(proj
     asyncio.run(serve())
     assert caplog.text.count("define the handler with async def") == 1
     assert project.effects == ["a", "b"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_inner_middleware", [False, True])
+@pytest.mark.parametrize(("sends", "effect"), [(1, "attempt 2"), (0, "attempt 1")])
+def test_cancelled_plain_handler_never_commits_without_its_sends(project, broker, has_inner_middleware, sends, effect):
+    has_worked, is_cancelled = threading.Event(), threading.Event()
+
+    async def cancel_once(context, call_next):
+        call = asyncio.ensure_future(call_next())
+        if context.attempt > 1:
+            return await call
+        await asyncio.to_thread(has_worked.wait, TIMEOUT)
+        call.cancel()
+        await asyncio.wait([call])
+        is_cancelled.set()
+        raise TimeoutError
+
+    async def serve():
+        worker = jmsish.aio.Worker(broker.url)
+        inner = [lambda context, call_next: call_next()] * has_inner_middleware
+
+        @worker.listener("orders", middleware=[cancel_once, project.inbox, *inner], backoff=0)
+        def bill(message, context):
+            context.state["db"].add(Effect(name=f"attempt {context.attempt}"))
+            if sends:
+                context.send("invoices", "a")
+            has_worked.set()
+            assert is_cancelled.wait(TIMEOUT)
+
+        async with worker:
+            await asyncio.to_thread(wait_for, lambda: worker.health.processed + worker.health.skipped)
+
+    publish(broker, "orders", "a")
+    asyncio.run(serve())
+    assert (project.effects, project.waiting) == ([effect], sends)
 
 
 def add_and_fail_once(db, attempt):
