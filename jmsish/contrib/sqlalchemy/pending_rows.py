@@ -1,6 +1,6 @@
 """Outbox rows that wait in an ``AsyncSession`` for its next flush, because ``send`` cannot await an insert.
 
-A session does not flush when it is closed or emptied, nor when the connection that it was given commits. Its earlier
+A session does not flush when it is closed or emptied, nor when its connection is committed directly. Its earlier
 statements may commit all the same. The events here insert a pending row at those moments, so that it is kept or rolled
 back exactly as if ``send`` had inserted it.
 
@@ -29,7 +29,7 @@ _log = logging.getLogger("jmsish.app")
 # Each session's latest row of each class. Searching `session.new` at every send would slow down a large flush.
 _by_session: WeakKeyDictionary[Session, WeakValueDictionary[type, PendingRow]] = WeakKeyDictionary()
 _bulk_sessions: WeakSet[Session] = WeakSet()
-# The rows of the sessions that are bound to a connection, each with the savepoint in which it was sent.
+# The rows of the sessions that have a connection, each with the savepoint in which it was sent.
 _by_connection: WeakKeyDictionary[Connection, dict[PendingRow, NestedTransaction | None]] = WeakKeyDictionary()
 
 
@@ -39,6 +39,7 @@ class PendingRow:
     Attributes:
         values: The values of each of that call's rows. Only the first row is mapped.
         is_pending: False once the rows have been inserted or rolled back.
+        awaited_engine: The engine whose connection will carry the rows, until the session has that connection.
     """
 
     inserts: Inserts
@@ -47,6 +48,7 @@ class PendingRow:
         self.values = list(values)
         self.outbox = outbox
         self.is_pending = True
+        self.awaited_engine: object = None
         for name, value in values[0].items():
             setattr(self, name, value)
 
@@ -75,17 +77,35 @@ def add_row(session: Session, row: PendingRow, bind: object) -> None:
     if session not in _by_session:
         _by_session[session] = WeakValueDictionary()
         event.listen(session, "pending_to_transient", _on_expunge)
+        event.listen(session, "after_begin", _on_begin)
     _by_session[session][type(row)] = row
     if isinstance(bind, Connection):
-        if bind not in _by_connection:
-            event.listen(bind, "commit", partial(_on_end, is_kept=True))
-            event.listen(bind, "rollback", partial(_on_end, is_kept=False))
-            event.listen(bind, "release_savepoint", partial(_on_savepoint_end, is_kept=True))
-            event.listen(bind, "rollback_savepoint", partial(_on_savepoint_end, is_kept=False))
-        _by_connection.setdefault(bind, {})[row] = bind.get_nested_transaction()
-        wake_on_commit(bind, row.outbox)  # during the commit, it would be too late to add a listener
+        _follow_connection(bind, row)
+    elif (held := _read_connections(session.get_transaction()).get(bind)) is not None:
+        _follow_connection(held[0], row)
+    else:
+        row.awaited_engine = bind
     if len(row.values) > 1:
         _bypass_orm(session)
+
+
+def _on_begin(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
+    # A flush inserts the rows itself.
+    for row in () if is_writing(session) else session.new:
+        if isinstance(row, PendingRow) and row.is_pending and row.awaited_engine is connection.engine:
+            row.awaited_engine = None
+            _follow_connection(connection, row)
+
+
+def _follow_connection(connection: Connection, row: PendingRow) -> None:
+    """Have a row inserted or discarded if the application ends the transaction on the connection itself."""
+    if connection not in _by_connection:
+        event.listen(connection, "commit", partial(_on_end, is_kept=True))
+        event.listen(connection, "rollback", partial(_on_end, is_kept=False))
+        event.listen(connection, "release_savepoint", partial(_on_savepoint_end, is_kept=True))
+        event.listen(connection, "rollback_savepoint", partial(_on_savepoint_end, is_kept=False))
+    _by_connection.setdefault(connection, {})[row] = connection.get_nested_transaction()
+    wake_on_commit(connection, row.outbox)  # during the commit, it would be too late to add a listener
 
 
 def find_sessions(db: Session | Connection) -> list[Session]:

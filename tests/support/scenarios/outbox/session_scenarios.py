@@ -1,7 +1,7 @@
 """The kinds of SQLAlchemy session, plain and asyncio. Subclasses supply `project` and `create_schema`."""
 
 import asyncio
-from contextlib import closing, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -421,10 +421,52 @@ class AsyncSessionScenarios:
         health = run_until(worker, 1)
         assert (health.paused, health.dead_lettered) == ((0, 1) if case == "given up" else (1, 0))
 
-    @pytest.mark.parametrize("fails", [False, True])
-    def test_send_in_a_savepoint_of_the_connection(self, project, fails):
+    @pytest.mark.parametrize("sends_first", [False, True])
+    @pytest.mark.parametrize(("end", "count"), [("commit", 1), ("rollback", 0)])
+    @pytest.mark.filterwarnings("ignore:.*transaction already deassociated")
+    def test_send_follows_the_end_of_the_sessions_own_connection(self, project, sends_first, end, count):
         async def main():
-            async with project.app_engine.begin() as connection, AsyncSession(connection) as db:
+            async with AsyncSession(project.app_engine) as db:
+                if sends_first:
+                    project.outbox.send(db, "orders", "a")
+                connection = await db.connection()
+                await connection.execute(INSERT)
+                if not sends_first:
+                    project.outbox.send(db, "orders", "a")
+                await getattr(connection, end)()
+
+        project.run(main())
+        assert (len(project.effects), project.waiting) == (count, count)
+
+    @pytest.mark.parametrize("has_connection", [False, True])
+    @pytest.mark.parametrize("fails", [False, True])
+    def test_send_in_a_savepoint_of_the_session(self, project, has_connection, fails):
+        async def main():
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                if has_connection:
+                    await db.execute(text("DELETE FROM effects"))
+                with suppress(KeyError):
+                    async with db.begin_nested():
+                        project.outbox.send(db, "orders", "before a statement")
+                        await (await db.connection()).execute(INSERT)
+                        project.outbox.send(db, "orders", "after it")
+                        if fails:
+                            raise KeyError
+                project.outbox.send(db, "orders", "outside")
+
+        project.run(main())
+        assert project.waiting == (1 if fails else 3)
+
+    @pytest.mark.parametrize("is_bound", [False, True])
+    @pytest.mark.parametrize("fails", [False, True])
+    def test_send_in_a_savepoint_of_the_connection(self, project, fails, is_bound):
+        async def main():
+            async with AsyncExitStack() as stack:
+                bind = await stack.enter_async_context(project.app_engine.begin()) if is_bound else project.app_engine
+                db = await stack.enter_async_context(AsyncSession(bind))
+                if not is_bound:
+                    await stack.enter_async_context(db.begin())
+                connection = await db.connection()
                 await db.execute(text("DELETE FROM effects"))
                 project.outbox.send(db, "orders", "before")
                 with suppress(KeyError):
