@@ -13,6 +13,7 @@ import pytest
 
 import jmsish
 from jmsish import EmbeddedBroker
+from jmsish.codec.message.forwarding import copy_for_forwarding
 from jmsish.message import fields
 from tests.interop import fetch
 from tests.interop.message_cases import describe
@@ -44,6 +45,7 @@ BODIES: dict[str, tuple[Any, bool, str | None, str]] = {
     "data-bytes": (b"\x00\xff", True, "application/octet-stream", "BytesMessage"),
     "data-text": ("Grüße".encode(), True, "text/plain", "TextMessage"),
     "data-text-charset": ("Grüße".encode("utf-16-be"), True, "text/plain;charset=utf-16be", "TextMessage"),
+    "data-latin-1": ("Grüße".encode("latin-1"), True, "text/plain;charset=ISO-8859-1", "TextMessage"),
     "data-utf-16-without-bom": ("Grüße".encode("utf-16-be"), True, "text/plain;charset=UTF-16", "TextMessage"),
     "data-json": (b'{"a": 1}', True, "application/json", "TextMessage"),
     "data-xml": (b"<a/>", True, "application/xml", "TextMessage"),
@@ -102,12 +104,16 @@ def results() -> Iterator[Results]:
         _send(url, ["there", "here"])
         with jmsish.connect(url) as connection:
             session = connection.create_session()
-            session.create_producer(session.create_queue("there")).send("", properties={"case": "last"})
+            _read(session, "here", results.python)
+            producer = session.create_producer(session.create_queue("there"))
+            for name in BODIES:
+                duplicate = copy_for_forwarding(results.python[f"body-{name}"])
+                producer.send(duplicate, properties={"case": f"forwarded-{name}"})
+            producer.send("", properties={"case": "last"})
             command = [*fetch.JAVA, "-cp", classes, "MatrixPeer", url, "there", "back"]
             process = subprocess.run(command, capture_output=True, text=True, timeout=100)
             assert process.returncode == 0, process.stderr[-3000:]
             results.java = {line["case"]: line for line in map(json.loads, process.stdout.splitlines())}
-            _read(session, "here", results.python)
             _read(session, "back", results.replies)
             yield results
 
@@ -118,6 +124,12 @@ def test_message_type_and_body_match_qpid_jms(results: Results, name: str) -> No
     python = describe(results.python[f"body-{name}"])
     assert python["type"] == received["type"] == BODIES[name][3]
     assert python["body"] == received["body"]
+
+
+@pytest.mark.parametrize("name", BODIES)
+def test_qpid_jms_reads_a_forwarded_body_as_it_reads_the_original(results: Results, name: str) -> None:
+    original, forwarded = (results.java[f"{way}-{name}"]["received"] for way in ("body", "forwarded"))
+    assert (forwarded["type"], forwarded["body"]) == (original["type"], original["body"])
 
 
 @pytest.mark.parametrize("name", IDS)

@@ -40,6 +40,7 @@ from jmsish.codec.message.send_template import (
 from jmsish.destination import Destination, Prefixes, wire_name
 from jmsish.errors import MessageFormatError
 from jmsish.message import BytesMessage, Message, ObjectMessage, TextMessage, body_to_message
+from jmsish.message.content_types import charset_of
 from jmsish.message.fields import (
     AMQP_SEQUENCE,
     AMQP_VALUE,
@@ -47,6 +48,7 @@ from jmsish.message.fields import (
     DATA,
     DELIVERY_TIME,
     JMS_ANNOTATIONS,
+    MESSAGE_TYPE,
     OCTET_STREAM,
 )
 from jmsish.message.ids import TYPED_ID_PREFIX, id_from_text
@@ -186,9 +188,10 @@ def _encode_annotations(
     """Encode the JMS annotations, plus those that a forwarded message inherits."""
     reply_to_type = None if message._reply_to is None else message._reply_to.kind_byte
     has_no_others = message._source is None or message._source.prefix.annotations.keys() <= JMS_ANNOTATIONS
+    type_code = None if message._locked_body and _is_text_in_other_charset(message) else message.type_code
     if has_no_others and not delivery_time and basic_type is None:
-        return annotations_section(message.type_code, destination.kind_byte, reply_to_type) if annotated else b""
-    parts = jms_annotations(message.type_code, destination.kind_byte, reply_to_type) if annotated else []
+        return annotations_section(type_code, destination.kind_byte, reply_to_type) if annotated else b""
+    parts = jms_annotations(type_code, destination.kind_byte, reply_to_type) if annotated else []
     if delivery_time:
         if delay_annotation is None:
             parts += (encode_symbol(DELIVERY_TIME), encode(Long(delivery_time)))
@@ -205,6 +208,18 @@ def _encode_annotations(
             if key not in JMS_ANNOTATIONS and key != delay_annotation and key != BASIC_TYPE:
                 parts += (encode_symbolic(key), encode(value))
     return encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))
+
+
+def _is_text_in_other_charset(message: Message) -> bool:
+    """Return whether receivers must infer a forwarded message's class. Qpid JMS reads declared text only as UTF-8."""
+    source = message._source
+    return (
+        source is not None
+        and MESSAGE_TYPE not in source.prefix.annotations
+        and message.type_code == _TEXT_MESSAGE
+        and source.body_section() == DATA
+        and charset_of(message.content_type, message.content_encoding) not in ("utf-8", None)
+    )
 
 
 def _encode_properties(

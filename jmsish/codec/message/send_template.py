@@ -40,16 +40,17 @@ def encode_send_header(delivery_mode: int, priority: int | None, ttl: int) -> by
     return encode_header(header.with_priority(priority))
 
 
-def jms_annotations(type_code: int, destination_type: int, reply_to_type: int | None = None) -> list[bytes]:
+def jms_annotations(type_code: int | None, destination_type: int, reply_to_type: int | None = None) -> list[bytes]:
     """Return the encoded JMS annotations as alternating keys and values."""
-    parts = [_MESSAGE_TYPE, bytes((0x51, type_code)), _DESTINATION_TYPE, bytes((0x51, destination_type))]
+    parts = [] if type_code is None else [_MESSAGE_TYPE, bytes((0x51, type_code))]
+    parts += (_DESTINATION_TYPE, bytes((0x51, destination_type)))
     if reply_to_type is not None:
         parts += (_REPLY_TO_TYPE, bytes((0x51, reply_to_type)))
     return parts
 
 
 @lru_cache
-def annotations_section(type_code: int, destination_type: int, reply_to_type: int | None = None) -> bytes:
+def annotations_section(type_code: int | None, destination_type: int, reply_to_type: int | None = None) -> bytes:
     """Encode a message-annotations section that has only the JMS annotations."""
     parts = jms_annotations(type_code, destination_type, reply_to_type)
     return encode_described(MESSAGE_ANNOTATIONS, encode_map(parts))

@@ -355,3 +355,23 @@ def test_pool_without_the_private_overflow_limit_stops_no_worker(project, broker
     publish(broker, "orders", "a")
     run_until(worker, processed=1)
     assert project.effects == ["a"]
+
+
+@pytest.mark.parametrize("way", ["handler", "inbox", "dead letter"])
+def test_forwarded_text_in_another_character_set_declares_no_class(project, broker, way):
+    """Qpid JMS would read a declared TextMessage as UTF-8."""
+    with jmsish.connect(broker.url, jms_annotations=False) as connection:
+        producer = connection.create_session().create_producer("orders")
+        producer.send("Grüße".encode("latin-1"), content_type="text/plain; charset=ISO-8859-1")
+    worker = jmsish.Worker(broker.url)
+
+    @worker.listener("orders", middleware=[project.inbox] * (way == "inbox"), dead_letter="out")
+    def forward(message, context):
+        if way == "dead letter":
+            raise jmsish.DeadLetter("no")
+        context.send("out", message)
+
+    with worker, project.outbox.relay(broker.url), jmsish.connect(broker.url) as connection:
+        message = connection.create_session().create_consumer("out").receive(TIMEOUT)
+    assert message.body == "Grüße"
+    assert "x-opt-jms-msg-type" not in message.annotations
