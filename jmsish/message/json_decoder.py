@@ -165,6 +165,7 @@ class _Corrections:
             return True
         if kind in OBJECTS:
             has_validator = has_validator or _runs_validator_first(node.get("schema", node))
+            self._follow_extras(node, value, found, has_validator)
             return self._follow_object(self._schema.fields(node), value, found, has_validator)
         items = value.values() if isinstance(value, dict) else value
         nodes = _item_nodes(node, value)
@@ -173,6 +174,15 @@ class _Corrections:
         found.keys_read += len(value) if isinstance(value, dict) else 0
         matches = [self._follow(each, item, found, has_validator) for each, item in zip(nodes, items, strict=False)]
         return all(matches)
+
+    def _follow_extras(self, node: Node, value: Any, found: _Findings, has_validator: bool) -> None:
+        """Follow the keys that no field reads, if the class gives their values a type."""
+        extras = self._schema.body_of(node).get("extras_schema")
+        if extras is not None and isinstance(value, dict):
+            fields = self._schema.fields(node)
+            taken = {path[0] for field in fields for path in field.read} | {field.written for field in fields}
+            for key in value.keys() - taken:
+                self._follow(extras, value[key], found, has_validator)
 
     def _follow_object(self, fields: list[Field], value: Any, found: _Findings, has_validator: bool) -> bool:
         if not isinstance(value, dict):
@@ -232,10 +242,14 @@ def _runs_validator_first(node: Node) -> bool:
 
 def _item_nodes(node: Node, value: dict[str, Any] | list[Any]) -> list[Node]:
     """Return the node for each item of a JSON array or object, or no node if ``node`` is not such a container."""
-    if isinstance(value, dict):
+    if node["type"] in ("named-tuple", "call"):
+        fields = node["fields"] if "fields" in node else node["arguments_schema"]["arguments_schema"]
+        if isinstance(value, dict):  # pydantic also reads a named tuple from an object
+            by_name = {field["name"]: field["schema"] for field in fields}
+            return [by_name[key] for key in value] if value.keys() <= by_name.keys() else []
+        nodes = as_nodes(fields)
+    elif isinstance(value, dict):
         nodes = as_nodes(node.get("values_schema"))
-    elif node["type"] in ("named-tuple", "call"):
-        nodes = as_nodes(node["fields"] if "fields" in node else node["arguments_schema"]["arguments_schema"])
     else:
         nodes = as_nodes(node.get("items_schema"))
     return nodes + nodes[-1:] * (len(value) - len(nodes))

@@ -110,11 +110,15 @@ class Schema:
             return [node]
         return [each for choice in as_nodes(node["choices"]) for each in self.alternatives(choice)]
 
+    def body_of(self, node: Node) -> Node:
+        """Return the node that declares the fields of a node whose type is in ``OBJECTS``."""
+        return node if node["type"] == "typed-dict" else self.unwrap(node["schema"])
+
     def fields(self, node: Node) -> list[Field]:
         """Return the fields of a node whose type is in ``OBJECTS``."""
         fields = self._fields.get(id(node))
         if fields is None:
-            declared = (node if node["type"] == "typed-dict" else self.unwrap(node["schema"])).get("fields", {})
+            declared = self.body_of(node).get("fields", {})
             named = declared.items() if isinstance(declared, dict) else [(each["name"], each) for each in declared]
             fields = [_read_field(*each, node.get("config") or {}) for each in named]
             self._fields[id(node)] = fields

@@ -416,6 +416,11 @@ class Branch(Tree):
     pass
 
 
+class Prices(BaseModel, extra="allow"):
+    __pydantic_extra__: dict[str, Decimal]
+    rate: float
+
+
 @pytest.mark.parametrize("number", [LONG, "1.123456789012345678", "9.90", "1E+400", "-0.0", "1" * 40])
 @pytest.mark.parametrize(
     ("annotation", "text", "pick"),
@@ -427,6 +432,8 @@ class Branch(Tree):
         (tuple[float, Decimal], "[0.5, %s]", lambda value: value[1]),
         (Mapping[str, list[Decimal]], '{"a": [%s]}', lambda value: value["a"][0]),
         (Point, '["a", %s]', lambda value: value.x),
+        (Point, '{"x": %s, "label": "a"}', lambda value: value.x),
+        (Prices, '{"rate": 0.5, "gold": %s}', lambda value: value.gold),
         (Totals, '{"net": %s}', lambda value: value["net"]),
         (holder(Decimal, Field(alias="V"), strict=True), '{"V": %s}', lambda value: value.value),
         (pydantic.RootModel[Decimal], "%s", lambda value: value.root),
