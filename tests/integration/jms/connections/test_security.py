@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import platform
 import shutil
 import ssl
 import threading
@@ -418,7 +419,7 @@ async def negotiate_alpn(context: ssl.SSLContext, port: int, negotiated: list[An
 
 
 @pytest.mark.parametrize("api", ["sync-vm"], indirect=True)
-@pytest.mark.parametrize("host", ["0.0.0.0", "::", ""])
+@pytest.mark.parametrize("host", ["0.0.0.0", "::", "", *["*"] * (platform.libc_ver()[0] == "glibc")])
 @pytest.mark.usefixtures("bind_to_loopback")
 async def test_public_listener_requires_tls_and_login(api: Api, files: Path, host: str) -> None:
     pattern = r"refused.*no authentication.*no TLS.*allow_insecure"
