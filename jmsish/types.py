@@ -215,7 +215,7 @@ class Char(str):
 
 
 class Symbol(str):
-    """An AMQP symbol: an ASCII name, encoded differently from a string."""
+    """An AMQP symbol: an ASCII name, encoded differently from a string. As with ``str``, pass an enum's ``value``."""
 
     __slots__ = ()
 

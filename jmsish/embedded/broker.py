@@ -157,6 +157,8 @@ class EmbeddedBroker:
         self._certificates: list[ServerCertificates] = []
         users_path = self._core.config.authentication.users_file
         try:
+            if users_path and not self._directory and not os.path.isabs(users_path):
+                self._directory = os.getcwd()  # the file is read again, perhaps after a change of directory
             self._users_file = UsersFile(self._resolve_path(users_path) if users_path else "", self._set_file_users)
         except BaseException:
             self._driver.stop()
@@ -226,8 +228,8 @@ class EmbeddedBroker:
         """Start accepting connections, and open the configured listeners and connectors.
 
         This does nothing if the broker is running. A stopped broker restarts from its original configuration
-        and its store, if it has one. The store is written to, and migrated, only once those listeners are bound.
-        Views from before a stop then show the new run.
+        and its store, if it has one; a mapping is not copied, so your changes to it apply then. The store is written
+        to, and migrated, only once those listeners are bound. Views from before a stop then show the new run.
 
         Raises:
             ValueError: A listener's settings are invalid.

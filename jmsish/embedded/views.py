@@ -209,7 +209,8 @@ class QueueView:
     def messages(self, acquired: bool = False) -> Iterator[Message]:
         """Take a snapshot of the available messages without consuming them.
 
-        Messages that are only in the store are copied at once, to a temporary file if they exceed 16 MiB.
+        Messages that are only in the store are copied at once, to a temporary file if they exceed 16 MiB. The addresses
+        in a message keep an emulated broker's prefix.
 
         Args:
             acquired: Also include the messages that consumers hold or that wait for a redelivery delay to end.

@@ -77,7 +77,7 @@ class _BaseHarness:
         """Return the messages that the broker has accepted for a destination, oldest first.
 
         That includes consumed and delayed messages. It leaves out sends that are uncommitted or rolled back, and the
-        copies that the fault ``duplicate`` makes.
+        copies that the fault ``duplicate`` makes. The addresses in a message keep an emulated broker's prefix.
 
         Args:
             destination: A destination, a queue name or ``"topic://NAME"``. Any address that leads to the same queue or

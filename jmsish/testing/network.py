@@ -10,7 +10,7 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, INTERIOR, NORMAL
-from jmsish.embedded import EmbeddedBroker, Listener
+from jmsish.embedded import EmbeddedBroker
 from jmsish.errors import OperationTimeoutError
 
 __all__ = ["RouterNetwork"]
@@ -26,7 +26,6 @@ class NetworkRouter(EmbeddedBroker):
         super().__init__(name, config=config, **options)
         self.id = router
         self._transport = transport
-        self._role_listeners: dict[str, Listener] = {}
         self._ports: dict[str, int] = {}
         self._urls: dict[str, str] = {}
 
@@ -41,17 +40,15 @@ class NetworkRouter(EmbeddedBroker):
     door = listener_url  # the name in 0.1.0
 
     def start(self) -> None:
+        was_running = self.is_running
         super().start()
-        if self._transport == "vm" or self._role_listeners:
+        if self._transport == "vm" or was_running:
             return
         for role in (NORMAL, INTER_ROUTER, EDGE) if self.router.mode == INTERIOR else (NORMAL,):
             # Reuse the ports after a restart.
-            self._role_listeners[role] = self.listen(port=self._ports.get(role, 0), role=role)
-            self._ports[role], self._urls[role] = self._role_listeners[role].port, self._role_listeners[role].url
-
-    def stop(self) -> None:
-        super().stop()
-        self._role_listeners.clear()
+            listener = self.listen(port=self._ports.get(role, 0), role=role)
+            self._ports[role] = listener.port
+            self._urls[role] = listener.url
 
     def kill(self) -> None:
         """Stop without closing connections cleanly, as a crash would."""

@@ -206,3 +206,13 @@ def test_repeated_rejections_are_rate_limited_in_log(caplog: pytest.LogCaptureFi
     output = [record.getMessage() for record in caplog.records if "'INT.B' is closing" in record.getMessage()]
     assert len(output) == 10 and "(10 times" in output[-1]
     assert [count for count in range(1, 2001) if should_log(count)] == [*range(1, 11), 100, 1000]
+
+
+@pytest.mark.slow
+def test_start_does_nothing_after_a_restart() -> None:
+    with RouterNetwork("A", transport="tcp") as network:
+        router = network["A"]
+        router.restart()
+        listeners = router.listeners
+        router.start()
+        assert router.listeners == listeners
