@@ -64,5 +64,5 @@ def _check_caller(guard: SessionGuard) -> None:
     if tasks is not None and tasks.is_stopped:
         raise IllegalStateError(
             "this task was started in a transaction() block that has failed, so it cannot send or receive: "
-            "use asyncio.TaskGroup to end such tasks with the block, or give the task a block of its own"
+            "use asyncio.TaskGroup to end such tasks with the block, or make this call inside the task's own block"
         )
