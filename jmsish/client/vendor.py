@@ -1,7 +1,17 @@
 """The points at which a product's own code takes over from the client's core.
 
 The core imports nothing from `vendors`. A connection is given a `VendorTable`, and looks up its `Vendor` whenever a
-broker has opened it. The defaults here are for a broker that follows AMQP and its JMS mapping.
+broker has opened it. The defaults here are for a broker that follows AMQP and its JMS mapping. Behind a router,
+`vendors.qpid_dispatch` adds the router's workarounds to those of the selected profile.
+
+A difference between brokers belongs in one of these places:
+
+    the features that users can see                          the broker's `Profile`, in `jmsish.profiles.table`
+    an internal fact, such as a timeout of an attach         a field of `Traits`, the base class of `Vendor`
+    how messages return to the broker                        a subclass of `redelivery.Requeue`
+    queues and subscriptions that the client must manage     a subclass of `Provisioner`
+    requests that count, declare, purge and delete a queue   a subclass of `QueueAdmin`, which `administration` runs
+    another step of a connection, producer or consumer       a function in a field of `Vendor`
 """
 
 from __future__ import annotations
