@@ -13,11 +13,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 from sqlalchemy import Connection, Engine, NestedTransaction, Table, event
 from sqlalchemy.orm import Session, SessionTransaction, object_session, registry
+from sqlalchemy.orm.attributes import instance_state
 from sqlalchemy.util.concurrency import in_greenlet
 
 from jmsish.contrib.sqlalchemy.commits import wake_on_commit
@@ -28,6 +30,7 @@ _log = logging.getLogger("jmsish.app")
 
 # Each session's latest row of each class. Searching `session.new` at every send would slow down a large flush.
 _by_session: WeakKeyDictionary[Session, WeakValueDictionary[type, PendingRow]] = WeakKeyDictionary()
+_sequence = count()
 _bulk_sessions: WeakSet[Session] = WeakSet()
 # The rows of the sessions that have a connection, each with the savepoint in which it was sent.
 _by_connection: WeakKeyDictionary[Connection, dict[PendingRow, NestedTransaction | None]] = WeakKeyDictionary()
@@ -39,6 +42,7 @@ class PendingRow:
     Attributes:
         values: The values of each of that call's rows. Only the first row is mapped.
         is_pending: False once the rows have been inserted or rolled back.
+        sequence: A number that rises with each send.
         awaited_engine: The engine whose connection will carry the rows, until the session has that connection.
     """
 
@@ -48,6 +52,7 @@ class PendingRow:
         self.values = list(values)
         self.outbox = outbox
         self.is_pending = True
+        self.sequence = next(_sequence)
         self.awaited_engine: object = None
         for name, value in values[0].items():
             setattr(self, name, value)
@@ -73,7 +78,7 @@ def map_row_class(table: Table) -> type[PendingRow]:
 
 def add_row(session: Session, row: PendingRow, bind: object) -> None:
     """Add a row to a session. ``bind`` is the engine or connection that the session will use for it."""
-    session.add(row)
+    _add_in_order(session, row)
     if session not in _by_session:
         _by_session[session] = WeakValueDictionary()
         event.listen(session, "pending_to_transient", _on_expunge)
@@ -87,6 +92,12 @@ def add_row(session: Session, row: PendingRow, bind: object) -> None:
         row.awaited_engine = bind
     if len(row.values) > 1:
         _bypass_orm(session)
+
+
+def _add_in_order(session: Session, row: PendingRow) -> None:
+    session.add(row)
+    # A flush sorts by this number. The session uses its count of new objects, which falls after a flush or an expunge.
+    instance_state(row).insert_order = row.sequence
 
 
 def _on_begin(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
@@ -206,7 +217,7 @@ def _on_expunge(session: Session, row: object) -> None:
     if not session.is_active:  # it is rolling back
         row.is_pending = False
     elif not in_greenlet():  # expunge_all() is not awaited, so it cannot insert
-        session.add(row)
+        _add_in_order(session, row)
     else:
         try:
             _insert_in_session(session, row)

@@ -339,6 +339,27 @@ class AsyncSessionScenarios:
         project.run(main())
         assert read_bodies(project) == [*"abcdef"]
 
+    @pytest.mark.parametrize("moment", ["after_flush", "pending_to_persistent", "expunge"])
+    def test_sends_keep_their_order_when_new_objects_leave_the_session(self, project, moment):
+        async def main():
+            def send(*_):
+                for body in "ab":
+                    project.outbox.send(db, "orders", body)
+
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                db.add_all(effects := [Effect(name=name) for name in "wxyz"])
+                if moment == "expunge":
+                    send()
+                    for effect in effects:
+                        db.expunge(effect)
+                else:
+                    event.listen(db.sync_session, moment, send, once=True)
+                    await db.flush()
+                project.outbox.send(db, "orders", "c")
+
+        project.run(main())
+        assert read_bodies(project) == [*"abc"]
+
     @pytest.mark.parametrize("through", ["connection", "session", "session without autoflush"])
     def test_send_through_run_sync_keeps_its_place(self, project, through):
         async def main():
