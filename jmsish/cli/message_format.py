@@ -11,6 +11,7 @@ An envelope is the JSON object that `receive --json` writes and `send --envelope
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -32,6 +33,7 @@ HEADERS = (
 _READ_ONLY_HEADERS = ("message-id", "destination", "timestamp", "expiration", "redelivered", "delivery-count")
 _HEADER_NAMES = {name.replace("-", ""): name for name in HEADERS + _READ_ONLY_HEADERS}
 _DEAD_LETTER_PREFIX = "x-opt-dead-letter-"
+_DUPLICATE_ID = "_AMQ_DUPL_ID"
 _SHADOWED = "shadowed-properties"
 
 _PROPERTY_TYPES: dict[str, Callable[[str], Any]] = {
@@ -97,9 +99,12 @@ def parse_envelope(line: str, target: str = "") -> tuple[jmsish.Message, dict[st
     headers = {_header_name(name): str(value) for name, value in headers.items() if value is not None}
     if unknown := headers.keys() - _HEADER_NAMES.values():
         raise ValueError(f'unknown header {min(unknown)!r:.60}: use "properties", or one of {", ".join(HEADERS)}')
-    # Artemis would silently discard a copy at the address that has seen its ID. Elsewhere, the ID makes a rerun safe.
-    if "destination" in headers and _to_address(headers["destination"]) == _to_address(target):
-        message._properties.pop("_AMQ_DUPL_ID", None)
+    # Artemis would silently discard a copy at the address that has seen its ID. A suffix that depends only on the
+    # envelope avoids that, and still makes a rerun safe.
+    seen = message._properties.get(_DUPLICATE_ID)
+    if seen is not None and "destination" in headers and _to_address(headers["destination"]) == _to_address(target):
+        digest = hashlib.sha256(line.strip().encode(errors="backslashreplace")).hexdigest()
+        message._properties[_DUPLICATE_ID] = f"{seen}/{digest[:16]}"
     # An envelope shows the default for a message without a priority. Stating it would raise its rank on RabbitMQ.
     if headers.get("priority") == str(DEFAULT_PRIORITY):
         del headers["priority"]

@@ -1,6 +1,7 @@
 """`send --envelope` reads the output of `receive --json`, including output saved by version 0.1.0."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -109,12 +110,13 @@ def test_invalid_group_sequence_is_an_error(broker, run_failing):
 
 
 @pytest.mark.parametrize(
-    ("target", "options", "expected"), [("q", (), None), ("q", ("--property=_AMQ_DUPL_ID=8",), "8"), ("copy", (), "7")]
+    ("target", "options", "expected"),
+    [("q", (), "7/[0-9a-f]{16}"), ("q", ("--property=_AMQ_DUPL_ID=8",), "8"), ("copy", (), "7")],
 )
 def test_saved_duplicate_id_is_not_sent_back_to_its_destination(broker, run, target, options, expected):
     run("send", broker.url, "q", "-m", "a", "--property=_AMQ_DUPL_ID=7")
     run("send", broker.url, target, "--envelope", *options, stdin=run("receive", broker.url, "q", "-n", "1", "--json"))
-    assert json.loads(run("browse", broker.url, target, "--json"))["properties"].get("_AMQ_DUPL_ID") == expected
+    assert re.fullmatch(expected, json.loads(run("browse", broker.url, target, "--json"))["properties"]["_AMQ_DUPL_ID"])
 
 
 def test_new_envelope_keeps_duplicate_id(broker, run):

@@ -57,5 +57,7 @@ def test_file_arrives_whole(server, tmp_path, size):
 def test_saved_envelope_is_not_discarded_as_a_duplicate(server, connection, queue, capfd):
     connection.create_session().create_producer(queue).send("order", properties={"_AMQ_DUPL_ID": "order-1"})
     assert main(["receive", server.url, queue.name, "-n", "1", "--json"]) == 0
-    assert main(["send", server.url, queue.name, "--envelope", "-m", capfd.readouterr().out]) == 0
-    assert drain_queue(server.url, queue, 1) == ["order"]
+    saved = capfd.readouterr().out
+    for envelope in (saved, saved, saved.replace('"order"', '"corrected"')):  # The second is a rerun.
+        assert main(["send", server.url, queue.name, "--envelope", "-m", envelope]) == 0
+    assert drain_queue(server.url, queue, 2) == ["order", "corrected"]
