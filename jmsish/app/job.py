@@ -362,11 +362,6 @@ class Job:
     def record_send_error(self, error: Exception) -> None:
         self.failure = classify_send(error, self._connection.vendor.busy_conditions)
 
-    def discard_result(self) -> None:
-        """Have the handler called again, without using an attempt, unless the inbox has committed its call."""
-        if self.context is not None and self.context._outcome is None:
-            self.sends = None
-
     def record_refused_commit(self, error: JMSError | None) -> None:
         """Record that the broker has refused a commit, and has taken the message back.
 
@@ -414,15 +409,18 @@ class Job:
 
     # Failures
 
-    def decide(self, is_transacted: bool, now: float) -> Decision:
-        """Have the policy decide about ``failure``, and prepare for the next try."""
+    def decide(self, may_call_again: bool, now: float) -> Decision:
+        """Have the policy decide about ``failure``, and prepare for the next try.
+
+        Without ``may_call_again``, the retry of a refused send repeats only the sends.
+        """
         policy = self.listener.policy
         failure, self.failure = self.failure, None
         assert failure is not None
         if self.removal is not None:
             decision = policy.reconsider(self.progress, self.removal, failure)
         else:
-            if failure.cause is Cause.FAILED and is_transacted:
+            if failure.cause is Cause.FAILED and may_call_again:
                 self.sends = None  # the refused sends were rolled back, and the next attempt may choose others
             decision = policy.decide(self.progress, failure, now, self.expires_in, is_handled=self.sends is not None)
         if decision.action in (Action.DEAD_LETTER, Action.REQUEUE):

@@ -488,10 +488,7 @@ class Unit:
         # counts against the message, because the check above has shown that the consumer has survived.
         if job.failure is not None:
             is_removal_refused = job.removal is not None and job.failure.cause is Cause.FAILED
-            was_handled = not job.needs_handler and job.removal is None
             self._decide(job)
-            if was_handled and job.needs_handler:
-                self._repeat_group(job)
             if is_removal_refused and job.backoff is not None and self._receiver.held.has_locks:
                 return self._leave_locked(job)
         if job.backoff is not None:
@@ -499,12 +496,6 @@ class Unit:
             await self._back_off(job)
         await self._attempt(job, careful=True)
         await self._commit()
-
-    def _repeat_group(self, job: Job) -> None:
-        """Have the later messages of a job's group in the batch handled again too, so that their calls come last."""
-        for later in self._jobs[1:]:
-            if job.group is not None and later.group == job.group:
-                later.discard_result()
 
     def _leave_locked(self, job: Job) -> None:
         """Go on without a message whose dead letter was refused. The broker redelivers it when its lock expires."""
@@ -523,12 +514,18 @@ class Unit:
         # If the job already has a removal, then what has failed is its dead letter or its delayed copy.
         refusal = None if job.removal is None else error
         now = self._now()
-        decision = job.decide(self.subscriber.transacted, now)
+        decision = job.decide(self.subscriber.transacted and not self._is_overtaken(job), now)
         outage = None if retry_after is None else Outage(now + retry_after, summarize_error(error))
         self._state.permits.end_call(self, now, outage)
         if job.progress.attempts > attempts:
             self.reporter.on_failed_attempt(job, error)
         self.reporter.on_decision(job, decision, refusal)
+
+    def _is_overtaken(self, job: Job) -> bool:
+        """Return whether the batch has handled a later message of a job's group. The job's call must not follow it."""
+        if job.sends is None or job.group is None:
+            return False
+        return any(other is not job and other.group == job.group and other.sends is not None for other in self._jobs)
 
     async def _commit(self, requests_next: bool = False) -> None:
         """Commit the messages whose sends have been started, and finish those that succeed."""

@@ -177,26 +177,24 @@ def test_batch_stays_within_the_transaction_limit_of_service_bus(broker, monkeyp
     assert len(sizes) == 300
 
 
-@pytest.mark.parametrize(
-    ("refusals", "expected"),
-    [(1, ["open", "pay", "other", "open", "pay"]), (3, ["open", "pay", "other", "open", "open", "pay"])],
-)
-def test_group_is_handled_again_behind_the_retry_of_a_refused_send(broker, worker, jms, refusals, expected):
+@pytest.mark.parametrize(("group", "expected"), [("A", ["open", "pay"]), ("B", ["open", "pay", "open", "open"])])
+def test_retry_of_a_refused_send_makes_no_call_behind_its_groups_later_calls(broker, worker, jms, group, expected):
     broker.declare_queue("reminders", delayed_delivery=False)
     calls = []
 
-    @worker.listener("in", batch_size=3, backoff=0, max_attempts=3)
+    @worker.listener("in", batch_size=2, backoff=0, max_attempts=3)
     def apply(step: str, context):
         calls.append(step)
         if step == "open":
-            context.send("reminders", step, delivery_delay=60 if context.attempt <= refusals else 0)
+            context.send("reminders", step, delivery_delay=60)
         else:
-            context.send("out", f"{step} {context.attempt}")
+            context.send("out", step)
 
-    for step, group in ("open", "A"), ("pay", "A"), ("other", "B"):
-        jms.send("in", step, properties={"JMSXGroupID": group})
+    jms.send("in", "open", properties={"JMSXGroupID": "A"})
+    jms.send("in", "pay", properties={"JMSXGroupID": group})
     with worker:
         broker.queue("in").wait_for_depth(0)
     assert calls == expected
-    assert take_bodies(broker.url, "out", 2) == ["pay 1", "other 1"]
-    assert broker.queue("out").depth == 0
+    assert [message.body for message in broker.queue("out").messages()] == ["pay"]
+    (letter,) = broker.queue("in.dead").messages()
+    assert (letter.body, letter.properties["jmsish_attempts"]) == ("open", 3)
