@@ -69,7 +69,7 @@ class Pipeline:
             return self.check_result(inner(context))
 
         def call_next() -> object:
-            with _InnerCall(context):
+            with _InnerCall(context, is_outside_inbox=savepoint is None):
                 return call_inner() if savepoint is None or is_async(savepoint) else savepoint(call_inner)
 
         return self.check_result(middleware(context, call_next))
@@ -81,10 +81,12 @@ class Pipeline:
         if index == len(self.async_middleware):
             return await call_plain()
         calls: list[Coroutine[Any, Any, object]] = []
-        savepoint, inner = context._savepoint, partial(self.call_async, context, call_plain, index + 1)
+        inner = partial(self.call_async, context, call_plain, index + 1)
+        # A plain savepoint belongs to an inbox further in, whose thread is still busy with a cancelled call.
+        savepoint = context._savepoint if context._savepoint is not None and is_async(context._savepoint) else None
 
         async def call_inner() -> object:
-            with _InnerCall(context):
+            with _InnerCall(context, is_outside_inbox=savepoint is None):
                 return await (inner() if savepoint is None else savepoint(inner))
 
         def call_next() -> Awaitable[object]:
@@ -126,14 +128,14 @@ class Pipeline:
 class _InnerCall:
     """Encloses what one ``call_next`` runs. It keeps the context variables, and drops what a failed call recorded."""
 
-    def __init__(self, context: ListenerContext) -> None:
+    def __init__(self, context: ListenerContext, is_outside_inbox: bool) -> None:
         self._context = context
+        self._is_outside_inbox = is_outside_inbox
 
     def __enter__(self) -> None:
         self._earlier_sends = len(self._context.sent)
         self._earlier_failures = self._context._failed_by_index.copy()
         self._context._variables = None
-        self._is_outside_inbox = not self._context._is_inside_inbox
 
     def __exit__(self, error_class: type[BaseException] | None, *_: object) -> None:
         context = self._context

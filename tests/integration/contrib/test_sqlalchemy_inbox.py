@@ -130,6 +130,47 @@ def test_cancelled_plain_handler_never_commits_without_its_sends(project, broker
     assert (project.effects, project.waiting) == ([effect], sends)
 
 
+@pytest.mark.slow
+def test_plain_handler_that_outlasts_two_cancelled_calls_keeps_its_sends(project, broker):
+    has_begun, may_send, has_sent, may_end = (threading.Event() for _ in range(4))
+
+    async def cancel_twice(context, call_next):
+        if context.attempt > 1:
+            return await call_next()
+        for awaited in (has_begun, has_sent):
+            call = asyncio.ensure_future(call_next())
+            await asyncio.sleep(0)  # the call begins
+            if awaited is has_sent:
+                may_send.set()
+            await asyncio.to_thread(awaited.wait, TIMEOUT)
+            call.cancel()
+            await asyncio.wait([call])
+        may_end.set()
+        raise TimeoutError
+
+    async def pass_through(context, call_next):
+        return await call_next()
+
+    async def serve():
+        worker = jmsish.aio.Worker(broker.url)
+
+        @worker.listener("orders", middleware=[cancel_twice, pass_through, project.inbox], backoff=0)
+        def bill(message, context):
+            context.state["db"].add(Effect(name=f"attempt {context.attempt}"))
+            has_begun.set()
+            assert may_send.wait(TIMEOUT)
+            context.send("invoices", "a")
+            has_sent.set()
+            assert may_end.wait(TIMEOUT)
+
+        async with worker:
+            await asyncio.to_thread(wait_for, lambda: worker.health.processed + worker.health.skipped)
+
+    publish(broker, "orders", "a")
+    asyncio.run(serve())
+    assert (project.effects, project.waiting) == (["attempt 2"], 1)
+
+
 def add_and_fail_once(db, attempt):
     db.add(Effect(name=f"attempt {attempt}"))
     db.commit()
