@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from functools import partial
 from itertools import count
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
@@ -32,6 +31,7 @@ _log = logging.getLogger("jmsish.app")
 _by_session: WeakKeyDictionary[Session, WeakValueDictionary[type, PendingRow]] = WeakKeyDictionary()
 _sequence = count()
 _bulk_sessions: WeakSet[Session] = WeakSet()
+_connecting_sessions: WeakSet[Session] = WeakSet()
 # The rows of the sessions that have a connection, each with the savepoint in which it was sent.
 _by_connection: WeakKeyDictionary[Connection, dict[PendingRow, NestedTransaction | None]] = WeakKeyDictionary()
 
@@ -43,7 +43,7 @@ class PendingRow:
         values: The values of each of that call's rows. Only the first row is mapped.
         is_pending: False once the rows have been inserted or rolled back.
         sequence: A number that rises with each send.
-        awaited_engine: The engine whose connection will carry the rows, until the session has that connection.
+        engine: The engine of the rows, if the session opens a connection of its own for them.
     """
 
     inserts: Inserts
@@ -53,7 +53,7 @@ class PendingRow:
         self.outbox = outbox
         self.is_pending = True
         self.sequence = next(_sequence)
-        self.awaited_engine: object = None
+        self.engine: object = None
         for name, value in values[0].items():
             setattr(self, name, value)
 
@@ -82,14 +82,17 @@ def add_row(session: Session, row: PendingRow, bind: object) -> None:
     if session not in _by_session:
         _by_session[session] = WeakValueDictionary()
         event.listen(session, "pending_to_transient", _on_expunge)
-        event.listen(session, "after_begin", _on_begin)
     _by_session[session][type(row)] = row
     if isinstance(bind, Connection):
         _follow_connection(bind, row)
-    elif (held := _read_connections(session.get_transaction()).get(bind)) is not None:
-        _follow_connection(held[0], row)
-    else:
-        row.awaited_engine = bind
+    elif bind is not None:
+        row.engine = bind
+        if (held := _read_connections(session.get_transaction()).get(bind)) is not None:
+            _follow_connection(held[0], row)
+        # Listen only now, because the caller may be a listener of this event, which then takes no further one.
+        elif session not in _connecting_sessions:
+            _connecting_sessions.add(session)
+            event.listen(session, "after_begin", _on_begin)
     if len(row.values) > 1:
         _bypass_orm(session)
 
@@ -103,19 +106,18 @@ def _add_in_order(session: Session, row: PendingRow) -> None:
 def _on_begin(session: Session, _transaction: SessionTransaction, connection: Connection) -> None:
     # A flush inserts the rows itself.
     for row in () if is_writing(session) else session.new:
-        if isinstance(row, PendingRow) and row.is_pending and row.awaited_engine is connection.engine:
-            row.awaited_engine = None
+        if isinstance(row, PendingRow) and row.is_pending and row.engine is connection.engine:
             _follow_connection(connection, row)
 
 
 def _follow_connection(connection: Connection, row: PendingRow) -> None:
     """Have a row inserted or discarded if the application ends the transaction on the connection itself."""
     if connection not in _by_connection:
-        event.listen(connection, "commit", partial(_on_end, is_kept=True))
-        event.listen(connection, "rollback", partial(_on_end, is_kept=False))
-        event.listen(connection, "release_savepoint", partial(_on_savepoint_end, is_kept=True))
-        event.listen(connection, "rollback_savepoint", partial(_on_savepoint_end, is_kept=False))
-    _by_connection.setdefault(connection, {})[row] = connection.get_nested_transaction()
+        event.listen(connection, "commit", _on_commit)
+        event.listen(connection, "rollback", _on_rollback)
+        event.listen(connection, "release_savepoint", _on_release)
+        event.listen(connection, "rollback_savepoint", _on_savepoint_rollback)
+    _by_connection.setdefault(connection, {}).setdefault(row, connection.get_nested_transaction())
     wake_on_commit(connection, row.outbox)  # during the commit, it would be too late to add a listener
 
 
@@ -201,13 +203,18 @@ def _insert_and_expunge(session: Session, row: PendingRow) -> None:
 def _insert_in_session(session: Session, row: PendingRow) -> None:
     connection = session.connection(row.bind_arguments)
     row.insert(connection)
-    wake_on_commit(connection, row.outbox)
+    _on_inserted(connection, row)
 
 
 def _after_insert(_mapper: object, connection: Connection, row: PendingRow) -> None:
     row.is_pending = False
     # There are more rows if a listener has sent some, or another task has called send_many as this flush began.
     row.insert(connection, start=1)
+    _on_inserted(connection, row)
+
+
+def _on_inserted(connection: Connection, row: PendingRow) -> None:
+    _by_connection.get(connection, {}).pop(row, None)  # a long transaction must not keep every message in memory
     wake_on_commit(connection, row.outbox)
 
 
@@ -228,18 +235,35 @@ def _on_expunge(session: Session, row: object) -> None:
         row.is_pending = False
 
 
-def _on_end(connection: Connection, *, is_kept: bool) -> None:
-    _settle(connection, list(_by_connection[connection]), is_kept)
+def _on_commit(connection: Connection) -> None:
+    _settle(connection, list(_by_connection[connection]), is_kept=True)
 
 
-def _on_savepoint_end(connection: Connection, _name: str, _context: object, *, is_kept: bool) -> None:
+def _on_rollback(connection: Connection) -> None:
+    # On its own connection, the session decides about a row. With autocommit, this rollback undoes nothing.
+    _settle(connection, [row for row in _by_connection[connection] if row.engine is None], is_kept=False)
+    _by_connection[connection].clear()
+
+
+def _on_release(connection: Connection, *_: object) -> None:
+    """Leave a savepoint's rows to the enclosing one. Inserted now, they would overtake the earlier pending rows."""
     ending = connection.get_nested_transaction()
-    _settle(connection, [row for row, savepoint in _by_connection[connection].items() if savepoint is ending], is_kept)
+    enclosing = None if ending is None else ending._previous_nested
+    _by_connection[connection].update(dict.fromkeys(_list_in_savepoint(connection), enclosing))
+
+
+def _on_savepoint_rollback(connection: Connection, *_: object) -> None:
+    _settle(connection, _list_in_savepoint(connection), is_kept=False)
+
+
+def _list_in_savepoint(connection: Connection) -> list[PendingRow]:
+    current = connection.get_nested_transaction()
+    return [row for row, savepoint in _by_connection[connection].items() if savepoint is current]
 
 
 def _settle(connection: Connection, rows: list[PendingRow], is_kept: bool) -> None:
     for row in rows:
-        del _by_connection[connection][row]
+        _by_connection[connection].pop(row, None)
         if row.is_pending:
             row.is_pending = False
             if (session := object_session(row)) is not None:

@@ -1,6 +1,8 @@
 """The kinds of SQLAlchemy session, plain and asyncio. Subclasses supply `project` and `create_schema`."""
 
 import asyncio
+import gc
+import weakref
 from contextlib import AsyncExitStack, closing, suppress
 from types import SimpleNamespace
 
@@ -498,6 +500,65 @@ class AsyncSessionScenarios:
 
         project.run(main())
         assert project.waiting == 2 - fails
+
+    @pytest.mark.parametrize("is_bound", [False, True])
+    @pytest.mark.parametrize(("fails", "expected"), [(False, "abcd"), (True, "ad")])
+    def test_sends_in_nested_savepoints_of_the_connection_keep_their_order(self, project, is_bound, fails, expected):
+        async def work(db):
+            await db.execute(text("DELETE FROM effects"))
+            connection = await db.connection()
+            project.outbox.send(db, "orders", "a")
+            with suppress(KeyError):
+                async with connection.begin_nested():
+                    project.outbox.send(db, "orders", "b")
+                    async with connection.begin_nested():
+                        project.outbox.send(db, "orders", "c")
+                    if fails:
+                        raise KeyError
+            project.outbox.send(db, "orders", "d")
+
+        async def main():
+            if is_bound:
+                async with project.app_engine.begin() as connection, AsyncSession(connection) as db:
+                    await work(db)
+            else:
+                async with AsyncSession(project.app_engine) as db, db.begin():
+                    await work(db)
+
+        project.run(main())
+        assert read_bodies(project) == [*expected]
+
+    def test_send_from_a_listener_of_the_transactions_begin(self, project):
+        async def main():
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                event.listen(db.sync_session, "after_begin", lambda *_: project.outbox.send(db, "orders", "a"))
+                await db.execute(INSERT)
+
+        project.run(main())
+        assert read_bodies(project) == ["a"]
+
+    def test_flushed_row_is_not_kept_in_memory(self, project):
+        async def main():
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                await db.execute(INSERT)
+                project.outbox.send(db, "orders", "a")
+                (row,) = map(weakref.ref, db.new)
+                await db.flush()
+                gc.collect()
+                assert row() is None
+
+        project.run(main())
+
+    @pytest.mark.filterwarnings("ignore:.*transaction already deassociated")
+    def test_rollback_of_a_connection_with_autocommit_keeps_the_send(self, project):
+        async def main():
+            async with AsyncSession(project.app_engine.execution_options(isolation_level="AUTOCOMMIT")) as db:
+                await db.execute(INSERT)
+                project.outbox.send(db, "orders", "a")
+                await (await db.connection()).rollback()
+
+        project.run(main())
+        assert (len(project.effects), project.waiting) == (1, 1)
 
     @pytest.mark.parametrize(("level", "count"), [("SERIALIZABLE", 0), ("AUTOCOMMIT", 1)])
     def test_send_on_a_session_that_closes_without_a_commit(self, project, level, count):
