@@ -52,14 +52,18 @@ FEATURES = {
         "presettled",
         "purge",
         "refused_commits",
+        "refused_sends",
     ),
     "held_claim": (False, True),
+    "cancelled_call": (False, True),
     "back_pressure": (None, "slow_stop", "paused_message", "freeze"),
 }
 
 _NOT_FOR_LISTS = {
     **{name: FEATURES[name][1:] for name in ("typed", "output", "batch_size", "concurrency", "prefetch")},
-    "incident": ["session_limit", "refused_commits"],  # they need a reply, or sends in the broker's transaction
+    # These need a reply, or sends in the broker's transaction.
+    "incident": ["session_limit", "refused_commits", "refused_sends"],
+    "cancelled_call": [True],
     "back_pressure": FEATURES["back_pressure"][1:],  # a list sends through the outbox, so only the relay meets it
 }
 
@@ -68,6 +72,7 @@ CONFLICTS = {
     ("database", None): {
         "key": ["custom"],
         "held_claim": [True],
+        "cancelled_call": [True],
         "relay_order": ["group"],
         "publisher": ["outbox", "send_many"],
         "forward": ["outbox"],
@@ -85,6 +90,7 @@ CONFLICTS = {
         "engine": ["begin-event", "binds", "options"],
         "pool": ["driver"],
     },
+    ("api", "threads"): {"cancelled_call": [True]},
     ("publisher", "send_many"): {"key": ["id"]},  # it cannot repeat a message ID
     ("pool", "driver"): {"api": ["coroutines"], "engine": ["begin-event"]},
     ("broker", "no-transactions"): {"retry": ["requeue"]},

@@ -226,6 +226,33 @@ class Incident(Site):
                 outputs = take_bodies(broker.url, "out", 2 * len(bodies))
         assert outputs == sorted(2 * bodies, key=int), f"{source} on {profile} was reordered: {outputs}"
 
+    def refused_sends(self):
+        """A message whose send is always refused is dead-lettered alone, and its group's calls stay in order."""
+        numbers, refused, calls = range(24), [1, 8, 9], []
+        with jmsish.EmbeddedBroker() as broker, jmsish.JMSTemplate(broker.url) as jms:
+            broker.declare_queue("out", delayed_delivery=False)
+            worker = self._api.Worker(broker.url)
+
+            @worker.listener("in", backoff=0.001, max_attempts=3, **self._flow)
+            def forward(body: str, context):
+                calls.append(int(body))
+                context.send("out", body, delivery_delay=60 * (int(body) in refused))
+
+            def send(numbers):
+                for number in numbers:
+                    jms.send("in", str(number), properties={"JMSXGroupID": f"customer {number % 2}"})
+
+            send(numbers[:12])  # a backlog, so that a batch holds several messages of each group
+            with worker:
+                send(numbers[12:])
+                broker.queue("in").wait_for_depth(0, timeout=TIMEOUT)
+            outputs, letters = ([int(m.body) for m in broker.queue(name).messages()] for name in ("out", "in.dead"))
+        assert sorted(letters) == refused and sorted(outputs + letters) == list(numbers), (outputs, letters)
+        for group in (0, 1):
+            for events in (calls, outputs):
+                own = [number for number in events if number % 2 == group]
+                assert own == sorted(own), f"a group was reordered: calls {calls}, outputs {outputs}"
+
     def session_limit(self):
         """A worker with as many units as the connection has sessions can still reply."""
         with jmsish.EmbeddedBroker(config={"limits": {"max_sessions": 4}}) as broker:

@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 import jmsish
 from jmsish.cli.main import main as run_command
 from tests.generated.accounting.back_pressure import BackPressure
+from tests.generated.accounting.cancelled_call import outlast_cancelled_calls
 from tests.generated.accounting.databases import DATABASES
 from tests.generated.accounting.deployment import Deployment, has_stopped
 from tests.generated.accounting.held_claim import outlast_held_claim
@@ -238,6 +239,8 @@ class System:
             self._run_incident()
         if self.features.held_claim:
             outlast_held_claim(self)
+        if self.features.cancelled_call:
+            outlast_cancelled_calls(self)
         if self.features.back_pressure:
             with jmsish.EmbeddedBroker() as own, BackPressure(own, self.api, self.flow, self._options) as incident:
                 getattr(incident, self.features.back_pressure)()

@@ -18,6 +18,9 @@ TESTED = [each if each in INCIDENTS else Features(**vars(each) | {"incident": No
 # A held claim runs once for each library and API.
 HELD = list({(each.database, each.api): each for each in TESTED if each.held_claim}.values())
 TESTED = [each if each in HELD else Features(**vars(each) | {"held_claim": False}) for each in TESTED]
+# So do cancelled calls.
+CANCELLED = list({(each.database, each.api): each for each in TESTED if each.cancelled_call}.values())
+TESTED = [each if each in CANCELLED else Features(**vars(each) | {"cancelled_call": False}) for each in TESTED]
 # Back pressure and long jobs are hardest on a shared commit, which no pair of features selects. A freeze is too long.
 PLAIN = {name: values[0] for name, values in FEATURES.items()} | {"database": None, "seed": 0}
 SHARED = PLAIN | {"batch_size": "shared", "concurrency": 3, "full": "trickle"}
@@ -35,6 +38,8 @@ TESTED += [
     Features(**REPORTING | {"faults": "restarts"}),
     Features(**REPORTING | {"faults": "cuts", "retry": "requeue", "api": "coroutines"}),
 ]
+# A refused send is overtaken only in a batch of prefetched messages.
+TESTED.append(Features(**PLAIN | {"incident": "refused_sends", "batch_size": 5}))
 QUICK = [each for each in TESTED if not (each.storm or each.incident)][:1]  # the others are marked as slow
 
 
