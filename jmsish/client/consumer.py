@@ -183,6 +183,12 @@ class ClientConsumer(LinkOwner):
         return session.closed or (self.closed and not needs_release)
 
     @property
+    def is_return_premature(self) -> bool:
+        """Whether an unfinished drain could fetch a returned message again, which would then lose its place."""
+        # A holder, such as a worker, must mark what it returns.
+        return self.redelivery.appends_returned and self.drain.is_pending and self.held is None
+
+    @property
     def may_hold_unread(self) -> bool:
         """Whether it has unread messages, or credit with which the broker may be sending one."""
         return bool(self.buffer or (self.link is not None and self.link.credit))
@@ -838,7 +844,7 @@ class ClientConsumer(LinkOwner):
 
     def take_returnable(self) -> list[Delivery]:
         """Remove and return the unread deliveries that a requeue gives back. A pre-settled one would be lost."""
-        if self.keeps_unread:
+        if not self.buffer or self.keeps_unread or self.is_return_premature:
             return []
         if self.closing:
             return self.take_unread()

@@ -8,6 +8,7 @@ back the transaction. `redelivery` lists the brokers that need another algorithm
 A call can end early at any wait. What has arrived then goes back at once, and the drains go on *unattended*. Until they
 end, the session delivers nothing from those queues, because a message in flight would overtake the returned ones. Late
 arrivals go back together at that end. One by one, they would go round for as long as a broker ignored the drain.
+Where a second return would reorder a message, all of them wait for that end; see `ClientConsumer.is_return_premature`.
 """
 
 from __future__ import annotations

@@ -891,7 +891,9 @@ class ClientSession:
                 yield from self.controller.close()
         finally:
             unacknowledged = self.deliveries.take_unacknowledged()
-            if self.failure is None:
+            # In that case, the end of the session returns everything at once.
+            is_premature = any(isinstance(each, ClientConsumer) and each.is_return_premature for each in self.links)
+            if self.failure is None and not is_premature:
                 self.deliveries.return_to_broker(consumers, unacknowledged)
                 # After a detach, Artemis requeues before it responds to the end. Without one, it does so later.
                 for consumer in consumers:

@@ -1,5 +1,7 @@
 """What the client does differently for RabbitMQ, ActiveMQ Classic and Service Bus."""
 
+from contextlib import nullcontext
+
 import pytest
 
 import jmsish
@@ -99,6 +101,42 @@ def test_rabbitmq_messages_of_a_closed_consumer_return_in_order():
     peer.take_log()
     peer.run(session.recover())
     assert dispositions(peer)[0] == "failed 0-2"
+
+
+def hold_messages_and_credit(peer):
+    """Return a session and its consumer, which has one unacknowledged message, two unread ones and some credit."""
+    session, consumer = open_consumer(peer)
+    peer.enqueue(23)
+    peer.receive(consumer, 20)
+    session.deliveries.acknowledge(None)
+    peer.receive(consumer, 1)
+    assert len(consumer.buffer) == 2 and consumer.link.credit
+    peer.take_log()
+    return session, consumer
+
+
+@pytest.mark.parametrize(
+    ("answers_drains", "expected"), [(True, ["failed 20", "modified 21-22", "end"]), (False, ["end"])]
+)
+def test_rabbitmq_session_close_leaves_the_return_to_its_end_if_the_drain_is_unfinished(answers_drains, expected):
+    peer = Peer(properties=RABBITMQ)
+    session, _ = hold_messages_and_credit(peer)
+    peer.answers_drains = answers_drains
+    with nullcontext() if answers_drains else pytest.raises(jmsish.OperationTimeoutError):
+        peer.run(session.close())
+    assert dispositions(peer) == expected
+
+
+def test_rabbitmq_consumer_close_that_ends_early_returns_everything_after_its_drain():
+    peer = Peer(properties=RABBITMQ)
+    _, consumer = hold_messages_and_credit(peer)
+    peer.answers_drains = False
+    with pytest.raises(jmsish.OperationTimeoutError):
+        peer.run(consumer.close())
+    assert dispositions(peer) == []
+    peer.answers_drains = True
+    peer.enqueue(1, first=24)
+    assert dispositions(peer) == ["modified 21-23"]
 
 
 @pytest.mark.parametrize(("profile", "expected"), [("artemis", ["m1", "m2"]), ("unknown", ["m2", "m1"])])

@@ -46,6 +46,7 @@ class AvoidReleases(Requeue):
     """Redelivers failed messages without releasing the unread ones."""
 
     can_release = False
+    appends_returned = True
     inspects_messages = True
     converts_outcomes = True
 
