@@ -21,7 +21,7 @@ def count_calls_of_a_transaction(idle_sessions):
         producer, consumer = session.create_producer("orders"), session.create_consumer("orders")
         producer.send("order")
         session.commit()
-        for _ in range(11):
+        for _ in range(101):  # The first counts vary by a tenth, more often on a busy machine.
             counts.append(0)
             previous = sys.getprofile()
             sys.setprofile(count)
