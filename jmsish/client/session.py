@@ -891,7 +891,7 @@ class ClientSession:
                 yield from self.controller.close()
         finally:
             unacknowledged = self.deliveries.take_unacknowledged()
-            # In that case, the end of the session returns everything at once.
+            # If a return would be premature, the end of the session returns everything at once instead.
             is_premature = any(isinstance(each, ClientConsumer) and each.is_return_premature for each in self.links)
             if self.failure is None and not is_premature:
                 self.deliveries.return_to_broker(consumers, unacknowledged)
