@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping, Sequence
-from functools import cache, cached_property
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from sqlalchemy import URL, Connection, CursorResult, Engine, Insert, MetaData, __version__
+from sqlalchemy import URL, Connection, CursorResult, Engine, Insert, MetaData, Table, __version__
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 from sqlalchemy.util.concurrency import in_greenlet
@@ -28,6 +27,23 @@ from jmsish.contrib.sqlalchemy.storage import outbox_name, read_schema
 _Bind = Engine | Connection
 
 
+class _LazyRowClass:
+    """Maps a class for pending rows at its first use."""
+
+    def __init__(self, get_table: Callable[[], Table]) -> None:
+        self._get_table = get_table
+        self._mapped: list[type[PendingRow]] = []
+
+    def get(self) -> type[PendingRow]:
+        if not self._mapped:
+            self._mapped.append(map_row_class(self._get_table()))
+        # Threads may each have mapped one. All take the first, because a flush keeps the order only within a class.
+        return self._mapped[0]
+
+
+_shared_class = _LazyRowClass(lambda: tables.outbox)
+
+
 class RowWriter:
     """Writes the rows of one outbox.
 
@@ -37,9 +53,11 @@ class RowWriter:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self._schema = read_schema(engine)
+        self._schema = schema = read_schema(engine)
         self._name = outbox_name(engine) if self._schema else None
         self._options = {"schema_translate_map": {None: self._schema}} if self._schema else {}
+        # With a table object of its own, the class's schema and its bind in a session affect no other outbox.
+        self._own_class = _LazyRowClass(lambda: tables.outbox.to_metadata(MetaData(schema=schema)))
 
     def insert(self, db: Session | Connection, rows: Sequence[dict[str, Any]]) -> None:
         """Insert rows now, but after the transaction's pending rows."""
@@ -74,15 +92,10 @@ class RowWriter:
             self.insert(session, rows)
             return
         bind = self._choose_bind(session) or _read_binds(session).get(tables.outbox)
+        row_class = (self._own_class if bind is not None or self._schema else _shared_class).get()
         if bind is not None:
-            session.bind_mapper(self._own_class, bind)
-        row_class = self._own_class if bind is not None or self._schema else _shared_class()
+            session.bind_mapper(row_class, bind)
         add_row(session, row_class(rows, self._name), bind or session.bind)
-
-    @cached_property
-    def _own_class(self) -> type[PendingRow]:
-        """A class with its own table object, whose schema, and whose bind in a session, affect no other outbox."""
-        return map_row_class(tables.outbox.to_metadata(MetaData(schema=self._schema)))
 
     def _choose_bind(self, session: Session) -> _Bind | None:
         """Return the bind of a session that leads to the outbox's database, or None to leave the choice to the session.
@@ -122,8 +135,3 @@ def _locate(url: URL) -> tuple[object, ...]:
 def _read_binds(session: Session) -> Mapping[object, _Bind]:
     # Before 2.1, the attribute is private.
     return getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
-
-
-@cache
-def _shared_class() -> type[PendingRow]:
-    return map_row_class(tables.outbox)

@@ -1,7 +1,9 @@
 """The ways in which applications set up SQLAlchemy, on SQLite."""
 
 import asyncio
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -11,7 +13,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 import jmsish
 import jmsish.aio
-from jmsish.contrib.sqlalchemy import Outbox, metadata
+from jmsish.contrib.sqlalchemy import Outbox, metadata, row_writer
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.docs.pages import ROOT
 from tests.support.outbox.projects import SQLAlchemyProject
@@ -137,6 +139,40 @@ def test_two_outboxes_share_an_asyncio_session(project, accounts):
 
     asyncio.run(main())
     assert (project.waiting, accounts.waiting) == (2, 1)
+
+
+@pytest.mark.slow
+def test_two_event_loops_make_their_first_send_together(project, accounts, monkeypatch):
+    is_mapping, has_bound = threading.Event(), threading.Event()
+    map_row_class = row_writer.map_row_class
+
+    def map_late(table):
+        if not is_mapping.is_set():
+            is_mapping.set()
+            assert has_bound.wait(TIMEOUT)
+        return map_row_class(table)
+
+    class OvertakenSession(Session):
+        def bind_mapper(self, mapper, bind):
+            super().bind_mapper(mapper, bind)
+            has_bound.set()
+            late.result()
+
+    async def send(session_class):
+        shop_engine, accounts_engine = async_engine(project), async_engine(accounts)
+        session = AsyncSession(accounts_engine, binds={Base: shop_engine}, sync_session_class=session_class)
+        async with session as db, db.begin():
+            for body in "ab":
+                project.outbox.send(db, "orders", body)
+            assert len(set(map(type, db.new))) == 1  # a flush keeps the order only within a class
+        await asyncio.gather(shop_engine.dispose(), accounts_engine.dispose())
+
+    monkeypatch.setattr(row_writer, "map_row_class", map_late)
+    with ThreadPoolExecutor(1) as pool:
+        late = pool.submit(asyncio.run, send(Session))
+        assert is_mapping.wait(TIMEOUT)
+        asyncio.run(send(OvertakenSession))
+    assert (project.waiting, accounts.waiting) == (4, 0)
 
 
 @pytest.fixture
