@@ -10,6 +10,7 @@ therefore records the relay's order and repeats. Each HTTP client has its own gr
 After SIGUSR1, a process kills itself at its next *crash point*: between a commit and the step that must follow it.
 """
 
+import faulthandler
 import logging
 import os
 import signal
@@ -50,6 +51,7 @@ class Config(NamedTuple):
 
 
 def run(role, config):
+    faulthandler.enable()  # an exit status alone does not show where the interpreter crashed
     signal.signal(signal.SIGUSR1, lambda *_: _crash_requested.set())
     logging.basicConfig(
         filename=config.log, level="INFO", format=f"%(asctime)s {role.__name__} %(process)d %(message)s"
