@@ -19,7 +19,7 @@ from tests.generated.accounting.databases import DATABASES
 from tests.generated.accounting.deployment import Deployment, has_stopped
 from tests.generated.accounting.held_claim import outlast_held_claim
 from tests.generated.accounting.incidents import Incident
-from tests.generated.accounting.ledger import GROUPS, Item, Ledger
+from tests.generated.accounting.ledger import GROUPS, ORDERS, Item, Ledger
 from tests.generated.accounting.service import MAX_FAULTS, Service
 from tests.support.app import TIMEOUT, blocking_api, wait_for
 from tests.support.relay import Relay
@@ -412,7 +412,9 @@ class System:
         if not is_serial and self._server is not None and self._server.name == "broker-j":
             return
         if (features.retry == "hold" or features.source == "topic") and survives_faults:
-            if is_serial and (features.publisher == "template" or features.relay_order == "all"):
+            arrives_in_order = features.publisher == "template" or features.relay_order == "all"
+            if is_serial and arrives_in_order:
                 ledger.check_order(1)
-            elif features.groups and not (features.source == "wildcard" and features.publisher == "outbox"):
-                ledger.check_order(GROUPS)  # the relay keeps a group's order only within one topic
+            elif features.groups:
+                # Otherwise the relay keeps a group's order only within one topic, and each order may have its own.
+                ledger.check_order(GROUPS if arrives_in_order or features.source != "wildcard" else ORDERS)
