@@ -261,7 +261,7 @@ class RelayScenarios:
             kinds = [error.partition(":")[0] for error in project.errors]
             assert kinds == ["InvalidDestinationError", "SendRejectedError", "DecodeError"]
             wait_for(lambda: relay.health.set_aside == 3 and relay.health.backlog == 0)
-            assert "message ID:damaged to queue://orders" in caplog.text
+            wait_for(lambda: "message ID:damaged to queue://orders" in caplog.text)
             broker.declare_queue("missing")
             project.sql("UPDATE jmsish_outbox SET error = NULL WHERE destination = 'queue://missing'")
             assert take_bodies(broker.url, "missing") == ["kept"]
