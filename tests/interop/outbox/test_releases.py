@@ -29,6 +29,7 @@ RELEASES = {
     "0.7.0": "1261658",
     "0.8.0": "522405d",
     "0.9.0": "00a01cd",
+    "0.9.1": "4dcacfa",
 }
 SENDS = [
     {"body": "text", "properties": {"JMSXGroupID": "g", "region": "eu"}},
