@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from typing_extensions import Unpack
 
+from jmsish._api.environment import parse_url_or_default, read_default_url
 from jmsish._api.listeners import EventListener, ExceptionListener, check_listener
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish.client.connection import ClientConnection
@@ -119,7 +120,7 @@ class BaseConnectionFactory:
 
     def __init__(
         self,
-        url: str,
+        url: str | None = None,
         *,
         username: str | None = None,
         password: Password | None = None,
@@ -127,10 +128,11 @@ class BaseConnectionFactory:
         ssl_context: ssl.SSLContext | None = None,
         **options: Unpack[OptionKeywords],
     ) -> None:
-        self._url = url
         self._given: dict[str, Any] = {"username": username, "password": password, "client_id": client_id, **options}
         self._ssl_context = ssl_context
-        parse_url(url, **self._given)
+        parse_url_or_default(url, **self._given)
+        # The variable is read once, so that all of a factory's connections go to the same broker.
+        self._url = read_default_url() if url is None else url
 
     def _target(self, username: str | None, password: Password | None) -> ConnectionTarget:
         credentials: dict[str, Any] = {} if username is None else {"username": username, "password": password}

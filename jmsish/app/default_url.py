@@ -1,28 +1,15 @@
-"""Takes the broker's URL from the environment, if the application gives none."""
+"""Settings of a worker, template or relay whose URL may come from the environment later."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from typing import Any
 
+from jmsish._api.environment import URL_VARIABLE, has_default_url, parse_url_or_default, read_default_url
 from jmsish.app.settings import ConnectionSettings
-from jmsish.options import ConnectionTarget, parse_url
 
-_VARIABLE = "JMSISH_URL"
 # This URL is only parsed, to validate the keywords. It has failover and TLS, so that every keyword is allowed.
 _PLACEHOLDER = "failover:(amqps://unset.invalid)"
-
-
-def parse_url_or_default(url: str | None, **keywords: Any) -> ConnectionTarget:
-    """Parse the URL, or else ``JMSISH_URL``."""
-    if url is not None:
-        return parse_url(url, **keywords)
-    default = _read_default()
-    try:
-        return parse_url(default, **keywords)
-    except ValueError as error:
-        raise ValueError(f"{error} (the URL is from {_VARIABLE})") from None
 
 
 def create_settings(url: str | None, timeout: float, keywords: Mapping[str, Any]) -> ConnectionSettings:
@@ -33,7 +20,7 @@ def create_settings(url: str | None, timeout: float, keywords: Mapping[str, Any]
     if url is not None:
         return ConnectionSettings(url, timeout, keywords)
     pending = _PendingSettings(timeout, keywords)
-    return require_url(pending) if _is_set() else pending
+    return require_url(pending) if has_default_url() else pending
 
 
 def require_url(settings: ConnectionSettings) -> ConnectionSettings:
@@ -41,12 +28,12 @@ def require_url(settings: ConnectionSettings) -> ConnectionSettings:
     if not isinstance(settings, _PendingSettings):
         return settings
     parse_url_or_default(None, **{name: value for name, value in settings.given.items() if name != "ssl_context"})
-    return ConnectionSettings(_read_default(), settings.timeout, settings.given)
+    return ConnectionSettings(read_default_url(), settings.timeout, settings.given)
 
 
 def describe_url(settings: ConnectionSettings) -> str:
     """Return the URL without its credentials."""
-    return f"${_VARIABLE}" if isinstance(settings, _PendingSettings) else settings.target.url
+    return f"${URL_VARIABLE}" if isinstance(settings, _PendingSettings) else settings.target.url
 
 
 class _PendingSettings(ConnectionSettings):
@@ -56,13 +43,3 @@ class _PendingSettings(ConnectionSettings):
         super().__init__(_PLACEHOLDER, timeout, keywords)
         del self.url  # so that nothing can connect to the placeholder
         self.given = dict(keywords)
-
-
-def _is_set() -> bool:
-    return bool(os.environ.get(_VARIABLE, "").strip())
-
-
-def _read_default() -> str:
-    if not _is_set():
-        raise ValueError(f"no broker URL: pass one, or set the environment variable {_VARIABLE}, as in amqp://HOST")
-    return os.environ[_VARIABLE]

@@ -1,4 +1,4 @@
-"""JMSISH_URL applies when a worker, a template or `connect` gets no URL."""
+"""JMSISH_URL applies when a worker, a template, a factory, a context or `connect` gets no URL."""
 
 import asyncio
 import traceback
@@ -35,6 +35,41 @@ def test_connect_uses_the_variable(broker, monkeypatch):
     assert take_bodies(broker.url, "in", 2) == ["sync", "aio"]
 
 
+def test_create_context_uses_the_variable(broker, monkeypatch):
+    async def send():
+        async with jmsish.aio.create_context() as context:
+            await (await context.create_producer()).send("in", "aio")
+
+    monkeypatch.setenv("JMSISH_URL", broker.url)
+    with jmsish.create_context() as context:
+        context.create_producer().send("in", "sync")
+    asyncio.run(send())
+    assert take_bodies(broker.url, "in", 2) == ["sync", "aio"]
+
+
+def test_factory_keeps_the_variables_value_from_its_creation(broker, monkeypatch):
+    async def send():
+        async with await aio_factory.create_context() as context:
+            await (await context.create_producer()).send("in", "aio")
+
+    monkeypatch.setenv("JMSISH_URL", broker.url)
+    factory, aio_factory = jmsish.ConnectionFactory(), jmsish.aio.ConnectionFactory()
+    monkeypatch.setenv("JMSISH_URL", "vm://changed")
+    with factory.create_context() as context:
+        context.create_producer().send("in", "sync")
+    asyncio.run(send())
+    assert take_bodies(broker.url, "in", 2) == ["sync", "aio"]
+
+
+@pytest.mark.parametrize("api", [jmsish, jmsish.aio], ids=["sync", "aio"])
+@pytest.mark.parametrize("name", ["ConnectionFactory", "create_context"])
+@pytest.mark.parametrize(("value", "error"), [("", "no broker URL"), ("invalid", "the URL is from JMSISH_URL")])
+def test_factory_and_context_name_an_unusable_variable(api, name, value, error, monkeypatch):
+    monkeypatch.setenv("JMSISH_URL", value)
+    with pytest.raises(ValueError, match=error):
+        getattr(api, name)()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_set_first", [True, False], ids=["set-first", "set-later"])
 def test_worker_and_template_use_the_variable(app, broker, monkeypatch, is_set_first):
@@ -50,7 +85,8 @@ def test_worker_and_template_use_the_variable(app, broker, monkeypatch, is_set_f
 
 def test_argument_takes_precedence(app, broker, monkeypatch):
     monkeypatch.setenv("JMSISH_URL", "invalid")
-    with app.JMSTemplate(broker.url) as template, jmsish.connect(broker.url):
+    with app.JMSTemplate(broker.url) as template, jmsish.connect(broker.url), jmsish.create_context(broker.url):
+        jmsish.ConnectionFactory(broker.url).create_connection().close()
         template.send("in", "a")
     run_until(create_worker(app, url=broker.url), processed=1)
     assert broker.queue("in").depth == 0
