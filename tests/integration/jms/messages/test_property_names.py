@@ -7,8 +7,9 @@ import jmsish
 QUEUE, NAME = jmsish.Queue("q"), "x-request-id"
 
 
-def test_error_names_the_option(url):
-    with jmsish.connect(url) as connection, pytest.raises(ValueError, match="jms.validatePropertyNames=false"):
+@pytest.mark.parametrize("option", ["validate_property_names=False", "jms.validatePropertyNames=false"])
+def test_error_names_the_option(url, option):
+    with jmsish.connect(url) as connection, pytest.raises(ValueError, match=option):
         connection.create_session().create_producer(QUEUE).send("", properties={NAME: 1})
 
 

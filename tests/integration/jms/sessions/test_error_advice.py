@@ -282,10 +282,10 @@ async def test_header_as_a_property(api: Api) -> None:
 
 async def test_invalid_property_name(api: Api) -> None:
     env, message = await receive_one(api, "m1")
-    with advises("connect with jms.validatePropertyNames=false", ValueError):
+    with advises("connect with validate_property_names=False", ValueError):
         await set_aside(env, message, properties={"x-why": "failed"})
     await env.connection.close()
-    env = await env.another("transacted", url=f"{api.url}?jms.validatePropertyNames=false")
+    env = await env.another("transacted", validate_property_names=False)
     [message] = await expect(await env.consumer(), "m1[R2]")
     copy = await set_aside(env, message, properties={"x-why": "failed"})
     assert dict(copy.properties).items() >= {**PROPERTIES, "x-why": "failed"}.items()
