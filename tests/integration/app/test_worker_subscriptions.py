@@ -40,13 +40,15 @@ def test_durable_and_non_durable_subscriptions_may_have_one_name(worker, jms):
 
 
 @pytest.mark.slow
-def test_two_listeners_can_share_one_subscription(worker, jms):
+def test_two_listeners_can_share_one_subscription(worker, jms, broker):
     for _ in range(2):
         worker.listener("topic://orders", concurrency=2, **DURABLE)(lambda message: None)
     with worker:
         assert worker.health
         jms.send("topic://orders", "a")
-        wait_for(lambda: worker.health.processed == 1)
+        wait_for(lambda: worker.health.processed >= 1)
+    assert worker.health.processed == 1
+    assert len(broker.subscriptions()) == 1  # the stop could have left a second copy unhandled
 
 
 @pytest.mark.slow

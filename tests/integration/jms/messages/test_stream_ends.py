@@ -55,6 +55,7 @@ async def test_callback_runs_only_if_the_send_has_returned(api):
         returned += 1
     proxy.resume()
     await connection.close()
+    assert returned < 60, "no send has timed out"
     assert outcomes == [None] * returned
 
 
