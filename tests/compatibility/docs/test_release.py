@@ -17,8 +17,9 @@ def test_every_release_has_a_date():
     assert [heading for heading in headings if not re.fullmatch(r"[\d.]+ \(\d{4}-\d\d-\d\d\)", heading)] == []
 
 
-def test_the_latest_release_in_the_changelog_is_this_one():
-    assert re.findall(r"^## ([\d.]+)", read("CHANGELOG.md"), re.MULTILINE)[0] == jmsish.__version__
+def test_the_changelog_begins_with_this_version():
+    expected = "Unreleased" if jmsish.__version__.endswith(".dev0") else jmsish.__version__
+    assert re.findall(r"^## (\S+)", read("CHANGELOG.md"), re.MULTILINE)[0] == expected
 
 
 def test_the_upgrade_page_has_the_steps_to_the_changelogs_first_entry():
