@@ -172,13 +172,50 @@ class InboxScenarios:
         run_until(worker, 2)
         assert caplog.text.count("share their inbox keys") == has_key
 
-    def test_record_of_an_earlier_release_is_honoured_and_only_the_new_key_is_written(self, project, broker):
+    def test_type_that_is_added_to_a_listener_is_not_skipped(self, project, broker):
+        inbox = project.inbox.with_key(lambda message: message.body)
+        publish(broker, "orders", "7", type="placed")
+        run_until(create_billing(project, broker, inbox=inbox), 1)
+        publish(broker, "orders", "7", "7", type="paid")
+        assert run_until(create_billing(project, broker, inbox=inbox, type="paid"), 2).skipped == 1
+        assert project.effects == ["7", "7"]
+        assert set(read_keys(project)) == {FORMAT_1_KEY, inbox_key("queue://orders", None, "7", None, "paid")}
+
+    def test_listener_for_the_other_types_honours_its_records_from_before_the_types(self, project, broker):
         project.sql("INSERT INTO jmsish_inbox VALUES (:key, 9000000000000)", key=FORMAT_1_KEY)
         publish(broker, "orders", "7", "8", type="placed")
-        inbox = project.inbox.with_key(lambda message: message.body)
-        assert run_until(create_billing(project, broker, inbox=inbox, type="placed"), 2).skipped == 1
+        worker = create_billing(project, broker, inbox=project.inbox.with_key(lambda message: message.body))
+        worker.listener("orders", type="paid")(lambda message: None)
+        assert run_until(worker, 2).skipped == 1
         assert project.effects == ["8"]
-        assert set(read_keys(project)) == {FORMAT_1_KEY, inbox_key("queue://orders", None, "8", None, "placed")}
+        assert set(read_keys(project)) == {FORMAT_1_KEY, inbox_key("queue://orders", None, "8", None, None)}
+
+    def test_send_from_a_commit_hook_needs_no_relay_and_is_warned_of_once(self, project, broker, caplog):
+        def send_receipt_later(context):
+            after_commit(context, lambda: context.send("receipts", context.message.body))
+
+        publish(broker, "orders", "a", "b")
+        run_until(create_billing(project, broker, before=send_receipt_later), 2)
+        assert take_bodies(broker.url, "receipts", 2) == ["a", "b"]
+        assert caplog.text.count("bypasses the outbox") == 1
+
+    def test_sends_beside_a_commit_hook_are_not_warned_of(self, project, broker, caplog):
+        def send_around(context, call_next):
+            context.send("audit", "before")
+            call_next()
+            context.send("audit", "after")
+
+        worker = project.worker(broker.url)
+
+        @worker.listener("orders", middleware=[send_around, project.inbox])
+        def bill(order: str, context):
+            context.send("invoices", order)
+            after_commit(context, lambda: context.send(context.message.jms_reply_to, "billed"))
+
+        with jmsish.connect(broker.url) as requester:
+            publish(broker, "orders", "a", reply_to=requester.create_session().create_temporary_queue())
+            assert run_until(worker, 1).processed == 1
+        assert "bypasses the outbox" not in caplog.text
 
     def test_key_without_a_client_id_or_a_type_is_that_of_format_1(self, project, broker):
         publish(broker, "orders", "7", type="placed", message_id="7")
