@@ -3,6 +3,9 @@
 Any failure rolls back, and the order is redelivered. One order is invalid; after three attempts the loop moves it to a
 dead-letter queue, in a transaction of its own.
 
+This is the loop of the transaction tutorial, which ends when the queue is empty. A service should copy the loop for
+production in docs/how-to/failover.md, which also outlasts a lost connection and stops on SIGTERM.
+
 Usage: python examples/transacted_worker.py [amqp://host]
 """
 
@@ -10,7 +13,6 @@ from __future__ import annotations
 
 import csv
 import sys
-import time
 import uuid
 from decimal import Decimal
 from pathlib import Path
@@ -21,8 +23,6 @@ import jmsish
 ORDERS = Path(__file__).with_name("data") / "orders.csv"
 ORDER_COUNT = 40
 MAX_ATTEMPTS = 3
-# In seconds. A service needs a longer delay, or a short outage uses up the attempts of good orders.
-RETRY_DELAY = 0.01
 
 
 class RateTable:
@@ -56,31 +56,25 @@ def read_orders() -> list[dict[str, Any]]:
 
 def process_orders(session: jmsish.Session, prefix: str) -> int:
     """Process one order in each transaction until none is left. Return the number of failed attempts."""
-    # A lost connection would count as a delivery of every prefetched order.
-    orders = session.create_consumer(f"{prefix}.orders", prefetch=0)
+    orders = session.create_consumer(f"{prefix}.orders")
     invoices = session.create_producer(f"{prefix}.invoices")
     dead_letters = session.create_producer(f"{prefix}.dead")
     rates = RateTable()
     failures = 0
-    while True:
-        message = None
+    while message := orders.receive(timeout=1):
         try:
-            with session.transaction():
-                # During a failover, the first call times out, and the second waits for the broker.
-                message = orders.receive(timeout=1) or orders.receive_no_wait()
-                if message is None:
-                    return failures
-                # Artemis keeps the count of a message above 100 kB at 1, and moves it to its own DLQ in the end.
-                if message.delivery_count > MAX_ATTEMPTS:
-                    dead_letters.send(message, message_id=message.jms_message_id)
-                else:
-                    invoices.send(create_invoice(message.body, rates))
+            # Artemis keeps the count of a message above 100 kB at 1, and moves it to its own DLQ in the end.
+            if message.delivery_count > MAX_ATTEMPTS:
+                dead_letters.send(message)
+            else:
+                invoices.send(create_invoice(message.body, rates))
         except Exception as error:
-            if message is None and orders.is_closed:
-                raise
             print(f"  an attempt failed: {error!r}")
             failures += 1
-            time.sleep(RETRY_DELAY)
+            session.rollback()
+        else:
+            session.commit()
+    return failures
 
 
 def drain(session: jmsish.Session, queue: str) -> list[Any]:

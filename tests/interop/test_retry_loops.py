@@ -7,8 +7,10 @@ from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, fill, on_broke
 from tests.support.scenarios.retry_loop_scenarios import (
     QUEUES,
     ExampleLoop,
+    ProductionLoop,
     RabbitMQLoop,
     RetryLoopScenarios,
+    ServiceLoopScenarios,
     TutorialLoop,
 )
 
@@ -16,14 +18,21 @@ INDIVIDUAL = jmsish.AcknowledgeMode.INDIVIDUAL
 
 
 @on_brokers("artemis", *slow("classic-defaults"))
-class TestTransactedLoops(RetryLoopScenarios):
+class TestSimpleLoops(RetryLoopScenarios):
     @pytest.fixture(params=[TutorialLoop, *slow(ExampleLoop)])
     def loop(self, request, server, monkeypatch):
         return request.param(server.url, monkeypatch)
 
 
+@on_brokers("artemis", *slow("classic-defaults"))
+class TestProductionLoop(ServiceLoopScenarios):
+    @pytest.fixture
+    def loop(self, server, monkeypatch):
+        return ProductionLoop(server.url, monkeypatch)
+
+
 @on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic"))
-class TestRabbitMQLoop(RetryLoopScenarios):
+class TestRabbitMQLoop(ServiceLoopScenarios):
     @pytest.fixture
     def loop(self, server, monkeypatch):
         loop = RabbitMQLoop(server.url, monkeypatch)
@@ -45,8 +54,9 @@ def test_rabbitmq_loop_on_queues_that_the_client_declares(server, monkeypatch):
 
 @pytest.mark.slow
 @on_brokers("artemis")
-def test_large_invalid_order_ends_in_the_dlq_of_artemis(server, connection, monkeypatch):
-    loop = TutorialLoop(server.url, monkeypatch)
+@pytest.mark.parametrize("loop_class", [TutorialLoop, ProductionLoop])
+def test_large_invalid_order_ends_in_the_dlq_of_artemis(server, connection, loop_class, monkeypatch):
+    loop = loop_class(server.url, monkeypatch)
     large = jmsish.TextMessage("x" * 200_000)
     large.properties["run"] = loop.prefix
     loop.send(1, large)

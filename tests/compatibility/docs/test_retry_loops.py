@@ -1,4 +1,4 @@
-"""The retry loops of the tutorial and the example, on the bundled broker."""
+"""The retry loops of the manual and the example, on the bundled broker."""
 
 import threading
 
@@ -8,45 +8,93 @@ import jmsish
 from tests.support.docs.failures import skip_idle_wait
 from tests.support.scenarios.retry_loop_scenarios import (
     QUEUES,
+    TIMEOUT,
     ExampleLoop,
+    ProductionLoop,
     RabbitMQLoop,
     RetryLoopScenarios,
+    ServiceLoopScenarios,
     TutorialLoop,
+    needs_sigterm,
+    wait_for_exit,
 )
 
-
-@pytest.mark.slow
-class TestRetryLoops(RetryLoopScenarios):
-    @pytest.fixture(params=[TutorialLoop, ExampleLoop, RabbitMQLoop])
-    def loop(self, request, monkeypatch):
-        skip_idle_wait(monkeypatch)
-        with jmsish.EmbeddedBroker(profile=None if request.param.is_transacted else "rabbitmq") as broker:
-            loop = request.param(broker.url, monkeypatch)
-            for name in QUEUES:
-                broker.declare_queue(f"{loop.prefix}.{name}")
-            yield loop
+pytestmark = pytest.mark.slow
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("loop_class", [TutorialLoop, ExampleLoop, RabbitMQLoop])
+@pytest.fixture
+def broker(loop_class):
+    with jmsish.EmbeddedBroker(profile=None if loop_class.is_transacted else "rabbitmq") as broker:
+        yield broker
+
+
+@pytest.fixture
+def loop(loop_class, broker, monkeypatch):
+    skip_idle_wait(monkeypatch)
+    loop = loop_class(broker.listen().url, monkeypatch)
+    for name in QUEUES:
+        broker.declare_queue(f"{loop.prefix}.{name}")
+    return loop
+
+
+@pytest.mark.parametrize("loop_class", [TutorialLoop, ExampleLoop])
+class TestSimpleLoops(RetryLoopScenarios):
+    pass
+
+
+@pytest.mark.parametrize("loop_class", [ProductionLoop, RabbitMQLoop])
+class TestServiceLoops(ServiceLoopScenarios):
+    @needs_sigterm
+    def test_sigterm_ends_the_loop_while_the_broker_is_down(self, loop, broker):
+        loop.send(1)
+        with loop.start_process() as process:
+            try:
+                broker.queue(f"{loop.prefix}.invoices").wait_for_depth(1, timeout=TIMEOUT)
+                broker.stop()
+                process.stderr.readline()  # the client's warning about the interruption
+            finally:
+                process.terminate()
+                log = wait_for_exit(process)
+        assert process.returncode == 0, log
+
+    def test_closed_producer_ends_the_loop_without_a_dead_letter(self, loop, broker, monkeypatch):
+        send = jmsish.MessageProducer.send
+
+        def close_and_send(producer, *args, **kwargs):
+            if "json" in kwargs:
+                producer.close()
+            send(producer, *args, **kwargs)
+
+        loop.send(1)
+        monkeypatch.setattr(jmsish.MessageProducer, "send", close_and_send)
+        with pytest.raises(jmsish.IllegalStateError), jmsish.connect(loop.url) as connection:
+            loop.process(connection)
+        assert broker.queue(f"{loop.prefix}.orders").depth == 1
+
+
+@pytest.mark.parametrize("loop_class", [ProductionLoop, RabbitMQLoop])
 def test_loop_outlasts_a_failover_that_is_longer_than_its_receive(loop_class, monkeypatch):
     receive = jmsish.MessageConsumer.receive
     is_interrupted = threading.Event()
 
     def receive_during_outage(consumer, timeout):
         if is_interrupted.is_set():
-            return receive(consumer, 0.01)
+            service["stop"]()
+            return receive(consumer, TIMEOUT)
         first.stop()
-        assert is_interrupted.wait(30)
-        assert receive(consumer, 0.01) is None
+        assert is_interrupted.wait(TIMEOUT)
+        message = receive(consumer, 0.01)
         second.listen("127.0.0.1", port)
+        return message
 
     with jmsish.EmbeddedBroker() as first, jmsish.EmbeddedBroker() as second:
         port = first.listen("127.0.0.1", 0).port
         loop = loop_class(second.url, monkeypatch)
         loop.send(1)
+        service = loop.load()
         monkeypatch.setattr(jmsish.MessageConsumer, "receive", receive_during_outage)
         with jmsish.connect(f"failover:(amqp://127.0.0.1:{port})") as connection:
             connection.event_listener = lambda event: is_interrupted.set()
-            loop.process(connection)
-        assert list(map(loop.read_invoice, loop.take("invoices"))) == [1]
+            service["process_orders"](connection)
+        loop.collect()
+        assert loop.invoiced == [1]

@@ -1,25 +1,43 @@
-"""The retry loops that users copy: both of the transaction tutorial, and that of examples/transacted_worker.py."""
+"""The retry loops that users copy: the tutorial's, the example's, the failover guide's and that for RabbitMQ."""
 
-import ast
+import os
+import re
+import subprocess
+import sys
 import time
 import uuid
 from contextlib import suppress
-from unittest.mock import Mock
 
 import pytest
 
 import jmsish
 from tests.support.docs.failures import fail_after_send, load_example
-from tests.support.docs.pages import code_blocks
+from tests.support.docs.pages import ROOT, code_blocks, read
 
 TIMEOUT = 60
 QUEUES = ("orders", "invoices", "dead")
+CONNECTION_ERRORS = (jmsish.ConnectionLostError, jmsish.TransactionRolledBackError, jmsish.TransactionInDoubtError)
+
+# Precedes a service's script. The signal arrives between the third order's invoice and its commit or acknowledgement.
+SIGNAL_DURING_THIRD_ORDER = """
+import os, signal, jmsish
+
+def send_and_signal(producer, *args, send=jmsish.MessageProducer.send, **kwargs):
+    send(producer, *args, **kwargs)
+    if kwargs.get("json", {}).get("order") == 3:
+        os.kill(os.getpid(), signal.SIGTERM)
+
+jmsish.MessageProducer.send = send_and_signal
+"""
+
+needs_sigterm = pytest.mark.skipif(sys.platform == "win32", reason="SIGTERM kills a process on Windows")
 
 
 class Loop:
     """Runs a loop on queues of its own, and collects what it sends."""
 
     is_transacted = True
+    outlasts_failover = False
 
     def __init__(self, url, monkeypatch):
         self.url = url
@@ -30,7 +48,8 @@ class Loop:
 
     def send(self, number, body=None):
         with jmsish.JMSTemplate(self.url) as jms:
-            jms.send(f"{self.prefix}.orders", body or self.create_order(number), message_id=f"ID:{number}")
+            order = body or self.create_order(number)
+            jms.send(f"{self.prefix}.orders", order, message_id=f"ID:{number}", properties={"number": number})
 
     def fail_after_send(self, queue, faults):
         return fail_after_send(self.monkeypatch, f"{self.prefix}.{queue}", faults)
@@ -44,41 +63,88 @@ class Loop:
         """Restart the loop, as a supervisor would, until it has emptied its queue."""
         deadline = time.monotonic() + TIMEOUT
         has_returned = False
+        endings = () if failover and self.outlasts_failover else CONNECTION_ERRORS
         while not has_returned or len({*self.invoiced, *self.dead}) < order_count:
             assert time.monotonic() < deadline, f"invoiced: {self.invoiced}, dead-lettered: {self.dead}"
             url = f"failover:({self.url})" if failover else self.url
-            with suppress(jmsish.ConnectionLostError), jmsish.connect(url) as connection:
+            with suppress(*endings), jmsish.connect(url) as connection:
                 self.process(connection)
                 has_returned = True
-            self.invoiced += map(self.read_invoice, self.take("invoices"))
-            self.dead += [int(letter.jms_message_id.removeprefix("ID:")) for letter in self.take("dead")]
+            self.collect()
         assert self.take("orders") == []
+
+    def collect(self):
+        self.invoiced += map(self.read_invoice, self.take("invoices"))
+        self.dead += map(self.read_dead_letter, self.take("dead"))
+
+    def read_dead_letter(self, message):
+        return message.properties["number"]
 
 
 class TutorialLoop(Loop):
-    function = "process_orders"
-
     def create_order(self, number, quantity="2"):
         return jmsish.TextMessage.from_json({"id": number, "quantity": quantity})
 
     def read_invoice(self, message):
         return message.json()["order"]
 
-    def process(self, connection):
-        source = "\n".join(code_blocks("docs/tutorial/transacted-worker.md", "python"))
+    def rename_queues(self, source):
         source = source.replace('"orders.dead"', '"dead"')
         for name in QUEUES:
             source = source.replace(f'"{name}"', f'"{self.prefix}.{name}"')
-        page = ast.parse(source)
-        page.body = [node for node in page.body if isinstance(node, ast.FunctionDef)]
-        names = {"jmsish": jmsish, "time": Mock(), "attempts": []}
-        exec(compile(page, "tutorial", "exec"), names)
-        names[self.function](connection)
+        return source
+
+    def process(self, connection):
+        [source] = [block for block in code_blocks("docs/tutorial/transacted-worker.md", "python") if "while" in block]
+        exec(self.rename_queues(source), {"session": connection.create_session(transacted=True)})
 
 
-class RabbitMQLoop(TutorialLoop):
-    function = "process_orders_on_rabbitmq"
+class ProductionLoop(TutorialLoop):
+    outlasts_failover = True
+
+    def read_dead_letter(self, message):
+        return int(message.jms_message_id.removeprefix("ID:"))
+
+    def read_script(self):
+        [script] = re.findall(r"^```python\n(.*?)^```$", read("docs/how-to/failover.md"), re.MULTILINE | re.DOTALL)
+        return script
+
+    def create_script(self):
+        return self.rename_queues(self.read_script()).replace("time.sleep(1)", "time.sleep(0)")
+
+    def load(self):
+        """Return the script's names, without running its main part."""
+        names = {"__name__": "service"}
+        exec(self.create_script(), names)
+        return names
+
+    def process(self, connection):
+        """Run the loop until a receive finds no order."""
+        names = self.load()
+        receive = jmsish.MessageConsumer.receive
+
+        def receive_or_stop(consumer, timeout):
+            message = receive(consumer, timeout)
+            if message is None:
+                names["stop"]()
+            return message
+
+        with self.monkeypatch.context() as patch:
+            patch.setattr(jmsish.MessageConsumer, "receive", receive_or_stop)
+            names["process_orders"](connection)
+
+    def start_process(self, prelude=""):
+        environment = {**os.environ, "PYTHONPATH": str(ROOT), "JMSISH_URL": f"failover:({self.url})"}
+        command = [sys.executable, "-c", prelude + self.create_script()]
+        return subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, text=True)
+
+
+class RabbitMQLoop(ProductionLoop):
     is_transacted = False
+
+    def read_script(self):
+        [function] = [block for block in code_blocks("docs/brokers/rabbitmq.md", "python") if "process_orders" in block]
+        return super().read_script().replace("if __name__", f"{function}\nif __name__")
 
 
 class ExampleLoop(Loop):
@@ -139,3 +205,31 @@ class RetryLoopScenarios:
         assert set(loop.invoiced) == {1}
         assert set(loop.dead) == {2}
         assert len(loop.invoiced + loop.dead) == (2 if loop.is_transacted else 3)
+
+
+def wait_for_exit(process):
+    """Return the process's standard error. Kill it if it does not end."""
+    try:
+        return process.communicate(timeout=TIMEOUT)[1]
+    finally:
+        process.kill()
+
+
+class ServiceLoopScenarios(RetryLoopScenarios):
+    """For the loops that run until a signal stops them."""
+
+    @pytest.mark.slow
+    @needs_sigterm
+    def test_sigterm_lets_the_current_order_finish(self, loop):
+        loop.send(1)
+        loop.send(2, loop.create_order(2, "a dozen"))
+        loop.send(3)
+        loop.send(4)
+        with loop.start_process(SIGNAL_DURING_THIRD_ORDER) as process:
+            log = wait_for_exit(process)
+        assert process.returncode == 0, log
+        assert log.count("an attempt failed") == 3
+        loop.collect()
+        assert loop.invoiced == [1, 3]
+        assert loop.dead == [2]
+        assert [(order.jms_message_id, order.delivery_count) for order in loop.take("orders")] == [("ID:4", 1)]
