@@ -73,10 +73,18 @@ def test_example_without_its_extra_says_what_to_install(package, arguments, stat
 
 
 @pytest.mark.slow
-def test_readme_line_selects_proton_for_client_and_broker(monkeypatch):
+def test_readme_command_runs_the_demo_on_proton():
     pytest.importorskip("proton", reason="needs the proton extra")
-    [(name, value)] = re.findall(r"^\$ (\w+)=(\w+) python commit.py", read("README.md"), re.MULTILINE)
-    monkeypatch.setenv(name, value)
+    [command] = re.findall(r"<!-- command: proton -->\n```bash\n(.+)\n```", read("README.md"))
+    installation, arguments = command.split(" && .venv/bin/python ")
+    assert "proton]" in installation
+    assert "proton" in run_python(*arguments.split()).stdout
+
+
+@pytest.mark.slow
+def test_variable_selects_proton_for_client_and_broker(monkeypatch):
+    pytest.importorskip("proton", reason="needs the proton extra")
+    monkeypatch.setenv("JMSISH_ENGINE", "proton")
     assert run_python("-c", code_blocks("README.md", "python")[0]).stdout == code_blocks("README.md", "text")[0]
     lines = run_python(EXAMPLES / "commit_and_rollback.py").stdout.splitlines()
     assert lines[:2] == ["broker engine: proton", "client engine: proton"]
