@@ -37,6 +37,7 @@ class CallbackThread:
         self._is_ending = False
         self._thread: threading.Thread | None = None
         self._calling: Callable[..., Any] | None = None
+        self._waiters: dict[threading.Event, Callable[[], bool]] = {}
 
     @property
     def calling(self) -> Callable[..., Any] | None:
@@ -57,8 +58,8 @@ class CallbackThread:
             self._calls.put(calls.copy())
         calls.clear()
 
-    def finish(self, timeout: float | None) -> None:
-        """Wait until all queued callbacks have returned. Inside a callback, return at once."""
+    def finish(self, timeout: float | None, is_pending: Callable[[], bool] | None = None) -> None:
+        """Wait for the callbacks queued so far, but only while ``is_pending()``. Inside a callback, return at once."""
         thread = self._thread
         if thread is None or threading.current_thread() is thread or not thread.is_alive():
             return  # this includes a forked child, which has no such thread
@@ -67,7 +68,14 @@ class CallbackThread:
             if self._thread is None:
                 return
             self._calls.put(returned)
-        wait_interruptibly(returned.wait, timeout)
+        try:
+            # Register, then check. The callback thread does the reverse, so no wake-up is lost.
+            if is_pending is not None:
+                self._waiters[returned] = is_pending
+            if is_pending is None or is_pending():
+                wait_interruptibly(returned.wait, timeout)
+        finally:
+            self._waiters.pop(returned, None)
 
     def end(self) -> None:
         """Let the thread exit after the queued callbacks. Does not block."""
@@ -96,3 +104,10 @@ class CallbackThread:
                 log_exception(log, "an application callback failed: %r", user_callback(function))
             finally:
                 self._calling = None
+            if self._waiters:
+                self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
+        for returned, is_pending in dict(self._waiters).items():
+            if not is_pending():
+                returned.set()

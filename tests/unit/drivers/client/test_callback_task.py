@@ -88,3 +88,15 @@ def test_base_exception_in_a_callback_does_not_hold_up_the_next() -> None:
         assert await called.wait()
 
     run_scenario(scenario)
+
+
+def test_finish_does_not_wait_for_callbacks_that_are_queued_later() -> None:
+    async def scenario(callbacks: CallbackTask) -> None:
+        async def queue_another() -> None:
+            await asyncio.sleep(0)
+            callbacks.take([(queue_another, ())])
+
+        callbacks.take([(queue_another, ())])
+        await callbacks.finish()
+
+    run_scenario(scenario)
