@@ -7,10 +7,10 @@ have. It must neither write to those sockets nor wait for those locks.
 from __future__ import annotations
 
 import logging
-import weakref
 from typing import Protocol
 
 from jmsish._util.process import in_child
+from jmsish._util.weak_registry import WeakRegistry
 
 
 class ForkAware(Protocol):
@@ -19,10 +19,10 @@ class ForkAware(Protocol):
     def disown(self) -> None: ...
 
 
-brokers: weakref.WeakSet[ForkAware] = weakref.WeakSet()
+brokers: WeakRegistry[ForkAware] = WeakRegistry()
 """The broker-side objects to disable after a fork: brokers, their drivers and their I/O loops."""
 
-clients: weakref.WeakSet[ForkAware] = weakref.WeakSet()
+clients: WeakRegistry[ForkAware] = WeakRegistry()
 """Client drivers. They are disabled last, because closing a ``vm://`` pipe would run a broker that is still enabled."""
 
 

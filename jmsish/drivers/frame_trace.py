@@ -14,12 +14,12 @@ import logging
 import os
 import sys
 import threading
-import weakref
 from typing import Any
 
 from jmsish._util.logging import escape_controls
 from jmsish._util.process import at_exit, in_child
 from jmsish._util.time import time_of_day
+from jmsish._util.weak_registry import WeakRegistry
 from jmsish.drivers.threads import Mailbox, start_daemon
 from jmsish.engine.trace import FrameLine, FrameReader, Tracer, set_tracer_factory
 
@@ -37,7 +37,7 @@ FORK_TIMEOUT = 1.0
 """Seconds that a fork waits for queued frames to be logged, and then again for logging to pause."""
 
 
-_traces: weakref.WeakSet[_Trace] = weakref.WeakSet()
+_traces: WeakRegistry[_Trace] = WeakRegistry()
 """Every trace that the fork hooks must handle. One stays in use after ``end`` while its connections are open."""
 
 
@@ -157,17 +157,17 @@ _current: _Trace | None = None
 
 
 def _before_fork() -> None:
-    for trace in list(_traces):
+    for trace in _traces:
         trace.before_fork()
 
 
 def _after_fork() -> None:
-    for trace in list(_traces):
+    for trace in _traces:
         trace.after_fork()
 
 
 def _in_child() -> None:
-    for trace in list(_traces):
+    for trace in _traces:
         trace.reset()
 
 

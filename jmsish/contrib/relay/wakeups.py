@@ -71,7 +71,7 @@ def wake_relays(outbox: str, has_finished: Callable[[], bool] | None = None) -> 
         outbox: The ``name`` of the outbox's storage.
         has_finished: For a commit that has only begun, returns whether it has ended. The relay's thread calls it.
     """
-    for wakeup in tuple(_registered):
+    for wakeup in list(_registered):
         if wakeup.outbox == outbox:
             wakeup.wake(has_finished)
 

@@ -7,12 +7,12 @@ awaits ``Message.acknowledge``.
 from __future__ import annotations
 
 import logging
-import weakref
 from collections.abc import Callable
 from typing import Protocol
 
 from jmsish._util.process import at_exit, in_child
 from jmsish._util.time import monotonic
+from jmsish._util.weak_registry import WeakRegistry
 
 _log = logging.getLogger("jmsish.client")
 
@@ -30,7 +30,7 @@ class ClientDriver(Protocol):
         """Wait up to ``timeout`` seconds for that close, and log a warning if it does not finish."""
 
 
-open_drivers: weakref.WeakSet[ClientDriver] = weakref.WeakSet()
+open_drivers: WeakRegistry[ClientDriver] = WeakRegistry()
 
 #: Functions to call at exit while the connections are still open.
 before_close: list[Callable[[], None]] = []
@@ -53,7 +53,7 @@ def warn_unflushed(peer: str, reason: object, unconfirmed_sends: int | None) -> 
 def _close_all() -> None:
     for hook in before_close:
         hook()
-    abandoned = [driver for driver in list(open_drivers) if driver.abandon()]
+    abandoned = [driver for driver in open_drivers if driver.abandon()]
     deadline = monotonic() + CLOSE_TIMEOUT
     for driver in abandoned:
         driver.wait_abandoned(max(deadline - monotonic(), 0.0))
