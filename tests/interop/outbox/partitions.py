@@ -48,7 +48,7 @@ RECOVERY_SECONDS = 150
 SLOW_BROKER_SECONDS = {"rabbitmq": 70}
 """How much longer than a minute a broker takes to give up on a silent client."""
 
-# The settings of the deployment guide.
+# The settings of the manual.
 POSTGRESQL = {
     "tcp_keepalives_idle": 30,
     "tcp_keepalives_interval": 10,

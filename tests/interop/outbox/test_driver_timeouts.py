@@ -1,4 +1,4 @@
-"""The deployment guide's timeouts of each driver end the wait for a silent database, and cost no attempt."""
+"""The manual's timeouts of each driver end the wait for a silent database, and cost no attempt."""
 
 from contextlib import closing
 
