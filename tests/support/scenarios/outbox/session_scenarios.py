@@ -301,6 +301,19 @@ class AsyncSessionScenarios:
         is_rolled_back = end in (_roll_back, _roll_back_connection) or (end, mode) == (_close, "create_savepoint")
         assert (len(project.effects), project.waiting) == ((0, 0) if is_rolled_back else (1, len(content)))
 
+    @pytest.mark.parametrize("flushes_after", ["", "c"])
+    def test_sends_survive_each_expunge_all(self, project, flushes_after):
+        async def main():
+            async with AsyncSession(project.app_engine) as db, db.begin():
+                for body in "abcde":
+                    await project.outbox.send(db, "orders", body)
+                    db.expunge_all()
+                    if body == flushes_after:
+                        await db.flush()
+
+        project.run(main())
+        assert read_bodies(project) == [*"abcde"]
+
     @pytest.mark.parametrize("is_other_task", [False, True])
     def test_sends_while_a_flush_begins(self, project, is_other_task):
         def send(db):
