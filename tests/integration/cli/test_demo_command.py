@@ -176,3 +176,12 @@ def test_progress_bar_on_terminal(capsys: pytest.CaptureFixture[str]) -> None:
             with display.show_progress(10, stream=screen) as update:
                 update(OrderTracker(10, 3, processed=10, next_order=11))
         assert "10/10" in screen.getvalue().replace(" ", "")
+
+
+@pytest.mark.slow
+def test_row_of_totals_is_sent_with_a_remark(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "orders.csv").write_text("order,item,quantity\nA1,lamp,2\nA2,desk,4\nTotal,,6\n", encoding="utf-8")
+    assert main(["demo", str(tmp_path / "orders.csv")]) == 0
+    captured = capfd.readouterr()
+    assert "the last row looks like totals" in captured.err
+    assert json.loads(captured.out.splitlines()[-1])["sent"] == 3

@@ -207,3 +207,12 @@ def test_unclosed_quote_does_not_swallow_later_rows(ending: bytes) -> None:
     with pytest.raises(ValueError, match="row 2 .* never closed"):
         bodies(b'id,note\n1,"open\n2,b\n3,c' + ending, "a.csv")
     assert bodies(b'id,note\n1,"two\nlines"' + ending, "a.csv") == [{"id": "1", "note": "two\nlines"}]
+
+
+@pytest.mark.parametrize(
+    ("last_row", "expected"),
+    [("Total,,6", True), (",GRAND TOTAL:,6", True), ("Sum", True), ("Total,oil,6", False), ("A3,,6", False)],
+)
+def test_row_of_totals_is_recognised(last_row: str, expected: bool) -> None:
+    file = parse_orders(f"order,item,quantity\nA1,lamp,2\nA2,desk,4\n{last_row}\n", "orders.csv")
+    assert file.ends_with_totals is expected
