@@ -122,3 +122,29 @@ def test_saved_duplicate_id_is_not_sent_back_to_its_destination(broker, run, tar
 def test_new_envelope_keeps_duplicate_id(broker, run):
     run("send", broker.url, "q", "--envelope", stdin='{"body": "a", "properties": {"_AMQ_DUPL_ID": "7"}}')
     assert json.loads(run("browse", broker.url, "q", "--json"))["properties"] == {"_AMQ_DUPL_ID": "7"}
+
+
+@pytest.mark.parametrize(
+    ("target", "expected"),
+    [("eu.orders", "7/[0-9a-f]{16}"), ("orders", "7/[0-9a-f]{16}"), ("jms.queue.eu.orders", "7/.{16}"), ("copy", "7")],
+)
+def test_saved_duplicate_id_is_not_sent_back_to_its_original_address(broker, run, target, expected):
+    saved = {"headers": {"destination": "queue://DLQ"}, "properties": {"_AMQ_DUPL_ID": "7"}, "body": "a"}
+    run("send", broker.url, target, "--envelope", stdin=json.dumps(saved | {"original-address": "eu.orders"}))
+    assert re.fullmatch(expected, json.loads(run("browse", broker.url, target, "--json"))["properties"]["_AMQ_DUPL_ID"])
+
+
+@pytest.mark.parametrize(
+    ("headers", "options", "is_kept"),
+    [
+        ({"destination": "queue://q"}, (), False),
+        ({"destination": "queue://q"}, ("--property=AMQ_SCHEDULED_REPEAT:int=2",), True),
+        ({}, (), True),
+    ],
+)
+def test_only_a_saved_message_loses_its_schedule(broker, run, headers, options, is_kept):
+    schedule = {"AMQ_SCHEDULED_REPEAT": 2}
+    envelope = {"headers": headers, "properties": {"colour": "red", **schedule}, "body": "a"}
+    run("send", broker.url, "q", "--envelope", *options, stdin=json.dumps(envelope))
+    properties = json.loads(run("browse", broker.url, "q", "--json"))["properties"]
+    assert properties == {"colour": "red", **(schedule if is_kept else {})}
