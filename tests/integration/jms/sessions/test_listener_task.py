@@ -126,3 +126,48 @@ def test_closed_connection_leaves_no_task_in_the_loop():
         assert asyncio.all_tasks(loop) == set()
     finally:
         loop.close()
+
+
+def test_context_creates_a_consumer_while_a_listener_has_a_backlog():
+    handled = []
+
+    async def create_second_consumer():
+        is_working = asyncio.Event()
+
+        async def listener(message):
+            is_working.set()
+            await asyncio.sleep(0)
+            handled.append(message.body)
+
+        async with jmsish.EmbeddedBroker() as broker, await jmsish.aio.create_context(broker.url) as context:
+            producer = await context.create_producer()
+            for number in range(20):
+                await producer.send("orders", number)
+            (await context.create_consumer("orders")).listener = listener
+            await is_working.wait()
+            await context.create_consumer("invoices")
+            return len(handled)
+
+    assert asyncio.run(create_second_consumer()) < 20
+
+
+def test_listener_goes_on_at_once_after_a_discarded_message(monkeypatch):
+    monkeypatch.setattr("jmsish.drivers.client.aio.TICK", 3600)
+    received = asyncio.Queue()
+
+    async def listener(message):
+        if message.body == "bad":
+            raise ValueError
+        received.put_nowait(message.body)
+
+    async def receive_good_message():
+        options = {"max_redeliveries": 1, "prefetch": 0, "idle_timeout": 3600}
+        async with jmsish.EmbeddedBroker() as broker, jmsish.aio.connect(broker.url, **options) as connection:
+            session = await connection.create_session()
+            producer = await session.create_producer("orders")
+            for body in ("bad", "bad", "good"):
+                await producer.send(body)
+            (await session.create_consumer("orders")).listener = listener
+            return await asyncio.wait_for(received.get(), TIMEOUT)
+
+    assert asyncio.run(receive_good_message()) == "good"
