@@ -9,6 +9,7 @@ A message is *in transit* from its first incoming frame until its last outgoing 
     unwritten   the outgoing session      both links        no
 
 Credit, a drain, a discharge, a detach and an end must not overtake a message in transit. They all ask `Transit`.
+The exception is a discharge, which passes a message that is still arriving on another session.
 """
 
 from __future__ import annotations
@@ -60,6 +61,11 @@ class Transit:
     def has_complete(self) -> bool:
         """Whether a message has arrived completely, but is not completely written."""
         return bool(self._complete_messages())
+
+    @property
+    def is_only_arriving(self) -> bool:
+        """Whether a message is still arriving, and all complete messages are written."""
+        return self._link.current is not None and not self.has_complete
 
     def count_unconfirmed(self) -> int:
         """Count the pre-settled messages outside transactions. Their sender would never learn of their loss."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from threading import Event, Thread
 from typing import Any
 
@@ -228,3 +229,39 @@ def test_policy_api_works_on_router(transport: str) -> None:
         assert "shop" in policy.vhosts() and policy.grant("joe", vhost="shop").may_receive_from("a")
         with clients(network, "INT.A"):
             assert policy.denials.connections_current >= 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("topology", ["A", "A-B"])
+@pytest.mark.parametrize("is_stream_transacted", [False, True])
+def test_commit_does_not_wait_for_the_stream_of_another_session(topology: str, is_stream_transacted: bool) -> None:
+    chunk, has_begun, may_end = bytes(300_000), Event(), Event()
+
+    def read_slowly() -> Iterator[bytes]:
+        yield from (chunk, chunk)
+        has_begun.set()
+        may_end.wait(2 * TIMEOUT)
+        yield chunk
+
+    def upload(session: jmsish.Session) -> None:
+        session.create_producer("work.files").send(stream=read_slowly())
+        if is_stream_transacted:
+            session.commit()
+
+    with (
+        EmbeddedBroker() as broker,
+        RouterNetwork(topology, routes={"work.": (topology[-1], broker.url)}) as network,
+        jmsish.connect(network["A"].url, request_timeout=TIMEOUT) as connection,
+    ):
+        uploader = Thread(target=upload, args=[connection.create_session(transacted=is_stream_transacted)], daemon=True)
+        uploader.start()
+        assert has_begun.wait(TIMEOUT)
+        session = connection.create_session(transacted=True)
+        try:
+            session.create_producer("work.orders").send("order")
+            session.commit()
+        finally:
+            may_end.set()
+        assert broker.queue("work.orders").depth == 1
+        uploader.join(TIMEOUT)
+        assert broker.queue("work.files").depth == 1
