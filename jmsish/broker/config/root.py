@@ -49,7 +49,8 @@ class BrokerConfig:
         default_vhost: The virtual host used when a client's hostname matches no other.
         transaction_timeout: Seconds from a transaction's first use until it is rolled back; 0 for no limit.
         transaction_idle_timeout: Seconds after its last use until a transaction is rolled back; 0 for no limit.
-        max_transaction_size: Limit on sends plus acknowledgements in one transaction; 0 for no limit.
+        max_transaction_size: Limit on a transaction's acknowledgements plus sends, counting each queue's or
+            subscriber's copy; 0 for no limit.
         auto_create: Create queues on first use.
         authentication: The ``[authentication]`` section.
         users: Credentials by user name.
