@@ -22,4 +22,4 @@ class CurrentRun(Generic[_Core]):
     def call(self, function: Callable[[_Core], _T]) -> _T:
         """Call a function with the state machine, under the broker lock."""
         driver, core = self.parts
-        return driver.call(lambda: function(core))
+        return driver.call_when_current(lambda: function(core))

@@ -31,7 +31,7 @@ def take_snapshot(driver: BrokerDriver, find_queue: Callable[[], Queue], acquire
 
     # The disk is read outside the broker lock. If a message is consumed meanwhile, the list is out of date.
     while True:
-        payloads, sizes = driver.call(list_messages)
+        payloads, sizes = driver.call_when_current(list_messages)
         if copies.add(sizes):
             return payloads
 

@@ -76,6 +76,7 @@ class StoreDriver(BrokerDriver):
         self._thread_ended = False
         self._quiet_until = 0.0
         self._failure_logged = False
+        self._last_batch_failed = False
         self._journal.on_work = partial(self._wakeups.put, None)
         self._store_thread = threading.Thread(target=self._run_store, name=f"jmsish-store-{broker.name}", daemon=True)
         self._store_thread.start()
@@ -106,6 +107,18 @@ class StoreDriver(BrokerDriver):
         if not self._opened.done():
             self.start_store()
         self._sync_then(lambda: None)
+
+    def time_passed(self) -> None:
+        """Also wait until expired messages and dead letters have been read and moved, unless the disk fails."""
+        super().time_passed()
+        if self._disowned or not self._opened.done() or threading.current_thread() is self._store_thread:
+            return
+        with suppress(StoreError, IllegalStateError):  # the store's thread logs a failure, and a stop ends the moves
+            while self.call(lambda: self._journal.has_waiting_movers):
+                self.sync()
+                super().time_passed()
+                if self._last_batch_failed:
+                    return
 
     def _sync_then(self, action: Callable[[], None]) -> None:
         """Wait until all changes so far are on disk, then run ``action`` under the broker lock.
@@ -252,6 +265,7 @@ class StoreDriver(BrokerDriver):
             raise
         except Exception as error:
             self._log_failure(str(error) or repr(error))
+        self._last_batch_failed = failure is not None or bodies is None
         return super().call(partial(self._journal.complete, batch, failure, bodies))
 
     def _write(self, changes: Changes) -> None:

@@ -74,7 +74,7 @@ class RouterNetwork:
         routes: Link routes. Each address prefix maps to a pair: the name of the router that connects to the broker,
             and the broker's URL.
         configs: Additional configuration sections, by router name.
-        clock: A :class:`VirtualClock`, or None for real time.
+        clock: Has no effect, because all of a router's timers wait for the network, in real time.
 
     Raises:
         ValueError: The topology is not a valid tree, or an argument names an unknown router.

@@ -103,10 +103,10 @@ class CallbackTimer:
 
 
 class TimerService(Protocol):
-    """The clock and timers of a broker or router."""
+    """A clock and its timers."""
 
     def now(self) -> float:
-        """Return seconds since the epoch."""
+        """Return the time in seconds."""
 
     def call_at(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
@@ -123,7 +123,8 @@ class Timers:
     """
 
     def __init__(self) -> None:
-        self._heap: list[tuple[float, int]] = []
+        self.heap: list[tuple[float, int]] = []
+        """Only this class changes it. The driver checks it in every round, which is cheaper than a call."""
         self._numbers = count()
         self._targets: dict[int, TimerTarget] = {}
         self._by_target: dict[TimerTarget, set[int]] = {}
@@ -131,11 +132,11 @@ class Timers:
 
     def __len__(self) -> int:
         """Return the heap size, including cancelled timers."""
-        return len(self._heap)
+        return len(self.heap)
 
     def add(self, due: float, target: TimerTarget) -> None:
         """Call the target at time ``due``."""
-        heap = self._heap
+        heap = self.heap
         if len(heap) > _MIN_COMPACT_SIZE and len(heap) > 2 * len(self._targets):
             heap[:] = [item for item in heap if item[1] in self._targets]
             heapify(heap)
@@ -155,13 +156,13 @@ class Timers:
         self._last_time, self._last_number = now, next(self._numbers)
         if step <= _CLOCK_TOLERANCE:
             return False
-        self._heap[:] = [(due - step if number < first_new else due, number) for due, number in self._heap]
-        heapify(self._heap)
+        self.heap[:] = [(due - step if number < first_new else due, number) for due, number in self.heap]
+        heapify(self.heap)
         return True
 
     def fire_due(self, now: float) -> float | None:
         """Call every target that is due and return the next deadline."""
-        heap = self._heap
+        heap = self.heap
         while heap and heap[0][0] <= now:
             target = self._take(heappop(heap)[1])
             if target is not None:
@@ -178,3 +179,20 @@ class Timers:
             if not numbers:
                 del self._by_target[target]
         return target
+
+
+class NetworkTimers(Timers):
+    """The timers of logins, connectors and other waits of the network.
+
+    Their clock is monotonic. Tests replace only the messages' clock, because no peer gets faster when that one moves.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        super().__init__()
+        self.now = clock
+
+    def call_at(self, due: float, target: TimerTarget) -> None:
+        self.add(due, target)
+
+    def cancel_timers(self, target: TimerTarget) -> None:
+        self.cancel(target)

@@ -125,6 +125,8 @@ class Journal:
         self.origin: MessageKey | None = None
         """The record that the next new body replaces; see :meth:`replacing`."""
         self.last_body_id = 0
+        self.loading_movers = 0
+        """The number of queues that wait for a body in order to move its message to another queue."""
         self._memory = memory
         self._describe = describe
         self._idle = True
@@ -259,6 +261,11 @@ class Journal:
     def is_idle(self) -> bool:
         """Whether the driver has completed every batch, and no work has come since."""
         return self._idle
+
+    @property
+    def has_waiting_movers(self) -> bool:
+        """Whether a message waits for a batch to reach its expiry address or dead-letter queue, unless for space."""
+        return bool(self.loading_movers or (self._movers and self.moves.is_full and self.moves.quota is None))
 
     def retry_moves(self) -> None:
         """Try the postponed moves again, because there may be space by now."""

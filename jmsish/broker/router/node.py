@@ -1,7 +1,7 @@
 """The router's state machine: connections, addresses, routing table and timers, without I/O.
 
 The driver, which does the I/O, runs a router as it runs a broker: it feeds bytes to the connections, calls
-:meth:`RouterNode.step` and :meth:`RouterNode.tick`, and opens the connections requested in ``dials``.
+:meth:`RouterNode.step`, runs ``network_timers``, and opens the connections requested in ``dials``.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from urllib.parse import unquote, urlsplit
 
 from jmsish._version import VERSION
 from jmsish.broker.common.log_limiter import LogRateLimiter, shortened
-from jmsish.broker.common.scheduler import Timers, TimerTarget
+from jmsish.broker.common.scheduler import NetworkTimers, TimerTarget
 from jmsish.broker.config.remote_hosts import is_loopback_host
 from jmsish.broker.links.authorization import ALWAYS_LOGGED, should_log
 from jmsish.broker.management.views import ConnectionView
@@ -69,7 +69,7 @@ _log = logging.getLogger("jmsish.broker")
 
 
 class RouterNode:
-    """One router of a network."""
+    """One router of a network. All its timers wait for the network, so ``clock`` returns monotonic seconds."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class RouterNode:
         self._scheduled: deque[Address] = deque()
         self._draining: list[Egress] = []
         self.with_output: dict[RouterConnection, None] = {}
-        self._timers = Timers()
+        self.network_timers = NetworkTimers(clock)
         self._waiters: list[tuple[Callable[[], bool], Future[None]]] = []
         self._numbers = count(1)
         self._engine_limits = config.limits.engine_limits()
@@ -227,9 +227,8 @@ class RouterNode:
         for address in list(self._addresses.values()):
             address.interrupted()
 
-    def tick(self, now: float) -> float | None:
-        """Run the timers that are due and return the next deadline."""
-        return self._timers.fire_due(now)
+    def tick(self, now: float) -> None:
+        """Do nothing, because a router neither delays nor expires messages."""
 
     def close(self, reason: str = "the router is shutting down") -> None:
         """Close all connectors and connections."""
@@ -398,7 +397,7 @@ class RouterNode:
         self._draining.append(egress)
 
     def call_at(self, due: float, target: TimerTarget) -> None:
-        self._timers.add(due, target)
+        self.network_timers.add(due, target)
 
     def cancel_timers(self, target: TimerTarget) -> None:
-        self._timers.cancel(target)
+        self.network_timers.cancel(target)

@@ -234,7 +234,7 @@ class Admission:
         try:
             permissions = self.evaluate(user, host, hostname)
         except ConnectionDenied as denied:
-            suffix = connection.broker.log_limiter.admit("connection", connection.broker.now())
+            suffix = connection.broker.log_limiter.admit("connection", connection.broker.network_timers.now())
             if suffix is not None:
                 _log.warning("denied a connection from %s: %s%s", connection.peer, shortened(str(denied)), suffix)
             denials.connection_denied(denied.vhost)

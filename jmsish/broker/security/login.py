@@ -6,7 +6,7 @@ import logging
 from typing import Final, Protocol
 
 from jmsish.broker.common.log_limiter import LogRateLimiter
-from jmsish.broker.common.scheduler import CallbackTimer, TimerService
+from jmsish.broker.common.scheduler import CallbackTimer, NetworkTimers
 from jmsish.broker.security.throttle import LoginThrottle, throttle_key
 from jmsish.engine.connection import Engine
 from jmsish.sasl.mechanisms import AUTH_FAILED, TEMPORARY_ERROR, DeferredStep, Verdict
@@ -16,13 +16,14 @@ _log = logging.getLogger("jmsish.broker")
 THROTTLED: Final = Verdict(None, code=TEMPORARY_ERROR, reason="too many attempts from this host are pending")
 
 
-class SecurityContext(TimerService, Protocol):
+class SecurityContext(Protocol):
     """What a login needs from its broker or router: timers, rate limiters and a queue for slow checks."""
 
     auth_steps: list[tuple[LoginConnection, DeferredStep]]
     """Slow credential checks for the driver to run, each with its connection."""
     login_throttle: LoginThrottle
     log_limiter: LogRateLimiter
+    network_timers: NetworkTimers
 
 
 class LoginConnection(Protocol):
@@ -77,7 +78,7 @@ class Login:
         if connection.closed:
             return
         broker = connection.broker
-        due = now = broker.now()
+        due = now = broker.network_timers.now()
         if self._is_blocked():
             verdict = THROTTLED
         elif not connection.is_trusted and verdict.code == AUTH_FAILED:
@@ -88,14 +89,15 @@ class Login:
             if suffix is not None:
                 _log.warning("refused a login from %s: %s%s", connection.peer, verdict.reason, suffix)
         if due > now:
-            broker.call_at(due, CallbackTimer(lambda: self._send(verdict)))
+            broker.network_timers.call_at(due, CallbackTimer(lambda: self._send(verdict)))
         else:
             self._send(verdict)
 
     def _is_blocked(self) -> bool:
         connection = self._connection
         broker = connection.broker
-        return not connection.is_trusted and broker.login_throttle.is_blocked(self.host_key, broker.now())
+        now = broker.network_timers.now()
+        return not connection.is_trusted and broker.login_throttle.is_blocked(self.host_key, now)
 
     def _send(self, result: bytes | Verdict) -> None:
         self._connection.engine.resume_sasl(result)

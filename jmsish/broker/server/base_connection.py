@@ -249,7 +249,7 @@ class BaseConnection:
         if self._is_authenticated and broker.admission.admit_provisionally(self):
             return None
         reason = f"the peer did not open the connection within {timeout:g} s (limits.opening_timeout)"
-        suffix = broker.log_limiter.admit("handshake", broker.now())
+        suffix = broker.log_limiter.admit("handshake", now)
         if suffix is not None:
             detail = "the connection policy does not admit it" if self._is_authenticated else "it has not authenticated"
             _log.warning("closing the connection from %s: %s and %s%s", self.peer, reason, detail, suffix)

@@ -1,7 +1,7 @@
 """The broker as a state machine, without sockets, threads or a clock of its own.
 
 Only one thread at a time may call it. The driver feeds input to connections, calls :meth:`Broker.step` to dispatch,
-and calls :meth:`Broker.tick` to run timers::
+and runs the timers with :meth:`Broker.tick` and ``network_timers``::
 
     connection.receive(data)
     for ready in broker.step():
@@ -23,7 +23,7 @@ from jmsish.broker.common.downloads import Downloads
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.log_limiter import WINDOW_SECONDS, LogRateLimiter
 from jmsish.broker.common.memory_budget import MemoryBudget
-from jmsish.broker.common.scheduler import Job, JobScheduler, Timers, TimerTarget
+from jmsish.broker.common.scheduler import Job, JobScheduler, NetworkTimers, Timers, TimerTarget
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.settings import QueueSettings
 from jmsish.broker.exchanges.exchange import Exchange
@@ -90,10 +90,10 @@ class ConnectionTap(Protocol):
 class Broker:
     """The queues, exchanges, connections and timers of one broker.
 
-    ``clock`` returns seconds since the epoch and drives expiry, delays and transaction timeouts. ``available_memory``
-    (bytes, 0 for unlimited) determines the default memory budget. ``stored`` is the state read from a message store, if
-    the broker has one. The driver must then call :meth:`recover` first, and from then on perform the reads and writes
-    that ``journal`` collects.
+    ``clock`` returns seconds since the epoch and drives expiry, delays and transaction timeouts. ``network_clock``
+    drives ``network_timers``, and defaults to ``clock``. ``available_memory`` (bytes, 0 for unlimited) determines the
+    default memory budget. ``stored`` is the state read from a message store, if the broker has one. The driver must
+    then call :meth:`recover` first, and from then on perform the reads and writes that ``journal`` collects.
     """
 
     high_water = HIGH_WATER
@@ -109,6 +109,7 @@ class Broker:
         config: Mapping[str, Any] | BrokerConfig | None = None,
         *,
         clock: Callable[[], float],
+        network_clock: Callable[[], float] | None = None,
         authenticator: TokenAuthenticator | None = None,
         engine: str | None = None,
         available_memory: int = 0,
@@ -136,12 +137,13 @@ class Broker:
         self.with_output: dict[ServerConnection, None] = {}
         """Connections that may have output."""
         self._timers = Timers()
+        self.network_timers = NetworkTimers(network_clock or clock)
         self._numbers = count(1)
         self.jobs = JobScheduler()
         self.queries = QueryRunner(self.jobs)
         self.memory = MemoryBudget(self.config.limits.max_memory, available_memory)
         self.uploads = Uploads(self.memory, self._measure_room)
-        self.downloads = Downloads(self.memory, self)
+        self.downloads = Downloads(self.memory, self.network_timers)
         self._engine_limits = replace(
             self.config.limits.engine_limits(),
             disposition_batch=DISPOSITION_BATCH,

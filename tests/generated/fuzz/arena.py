@@ -180,6 +180,7 @@ class Arena(World):
             self.clock.now += increment
             self.monotonic += increment
             self.broker.tick(self.clock.now)
+            self.broker.network_timers.fire_due(self.clock.now)
             for peer in self.peers:
                 peer.engine.tick(self.monotonic)
             self.run()

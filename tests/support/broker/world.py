@@ -70,6 +70,7 @@ class World:
         self.clock.now += seconds
         self.monotonic += seconds
         self.broker.tick(self.clock.now)
+        self.broker.network_timers.fire_due(self.clock.now)
         for peer in self.peers:
             if not peer.cut_off:
                 peer.connection.tick(self.monotonic)

@@ -21,6 +21,9 @@ import heapq
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from jmsish._util.time import monotonic
+from jmsish.broker.common.scheduler import NetworkTimers
+
 # Output limit per connection, in bytes, as in the real broker.
 OUTPUT_LIMIT = 1 << 18
 
@@ -149,6 +152,7 @@ class ToyBroker:
         self.auth_steps: list[tuple[ToyConnection, Callable[[], Any]]] = []
         self.dials: list[Any] = []
         self.high_water = 1 << 20
+        self.network_timers = NetworkTimers(monotonic)
 
     def accept(
         self,

@@ -207,12 +207,14 @@ class Network:
 
     def wait_for_next(self) -> None:
         """Advance to the next deadline."""
-        deadlines = [due for node in self.nodes.values() if (due := node.tick(self.clock.now)) is not None]
+        timers = [node.network_timers for node in self.nodes.values()]
+        deadlines = [due for each in timers if (due := each.fire_due(self.clock.now)) is not None]
         if deadlines:
             self.advance(max(min(deadlines) - self.clock.now, 0))
 
     def _tick(self) -> None:
         for node in (*self.nodes.values(), *self.brokers.values()):
             node.tick(self.clock.now)
+            node.network_timers.fire_due(self.clock.now)
             for connection in list(node._connections):
                 connection.tick(self.monotonic)
