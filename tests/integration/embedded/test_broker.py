@@ -486,3 +486,12 @@ def test_concurrent_advances_add_up() -> None:
     for mover in movers:
         mover.join(TIMEOUT)
     assert clock() == pytest.approx(before + 1000)
+
+
+def test_start_opens_the_listeners_of_an_edited_mapping() -> None:
+    config: dict[str, Any] = {"listeners": [{"port": 0}]}
+    with EmbeddedBroker(config=config) as broker:
+        broker.stop()
+        config["listeners"].append({"port": 0})
+        broker.start()
+        assert len(broker.listeners) == 2
