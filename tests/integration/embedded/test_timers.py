@@ -262,6 +262,8 @@ def test_silent_peer_is_disconnected(start):
 @pytest.mark.parametrize("store", ["store"], indirect=True)
 def test_download_stops_waiting_for_a_consumer_that_does_not_read(start, open_session, monkeypatch):
     monkeypatch.setattr(downloads, "WAIT_SECONDS", BRIEF)
+    monkeypatch.setattr("jmsish.embedded.broker.available_memory", lambda: 4 << 20)
+    monkeypatch.setattr("jmsish.broker.common.memory_budget._MESSAGE_COPIES", 1)
     broker = start(limits={"max_memory": 4 << 20})
     session = open_session(broker)
     for name in ("unread", "read"):

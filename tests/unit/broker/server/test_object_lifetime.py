@@ -143,6 +143,7 @@ class Harness:
         self._monotonic += seconds
         self.clock.now += seconds
         self.broker.tick(self.clock.now)
+        self.broker.network_timers.fire_due(self.clock.now)
         connection.tick(self._monotonic)
         self.feed(connection, b"")
 
