@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Duration, to_positive_seconds, to_timeout
-from jmsish._util.harness import add_reporter, harnesses
+from jmsish._util.harness import add_reporter, add_run, harnesses
 from jmsish.aio.concurrency import check_code, shield, sleep
 from jmsish.aio.worker.supervisor import UnitSupervisor
 from jmsish.aio.worker.unit import Observer
@@ -288,10 +288,12 @@ class Worker(Listeners):
         telemetry = resolve_telemetry(self._settings.target.options.tracing)
         if telemetry is not None and hasattr(telemetry, "on_worker"):  # the client's interface knows no workers
             telemetry.on_worker(self)
-        harness = harnesses.get(self._settings.target.alternatives[0].peer)
+        peer = self._settings.target.alternatives[0].peer
+        harness = harnesses.get(peer)
         clock = self._timer_clock if harness is None else harness.timer_clock
         self._supervisor = UnitSupervisor(self._settings, dispatchers, tuple(self._observers), self._has_peers, clock)
         add_reporter(self._supervisor)
+        add_run(self._supervisor, "worker", peer)
         if harness is not None:
             harness.add_worker(self._supervisor)
         self._supervisor.ready.set()

@@ -13,7 +13,7 @@ from typing import Literal
 from typing_extensions import Self, Unpack
 
 from jmsish._api.arguments import Duration, check_integer, to_positive_seconds
-from jmsish._util.harness import harnesses
+from jmsish._util.harness import add_run, harnesses
 from jmsish.app.clock import Clock
 from jmsish.app.default_url import create_settings, describe_url, require_url
 from jmsish.app.relay_health import RelayHealth
@@ -154,11 +154,13 @@ class Relay:
         if self._is_running:
             raise IllegalStateError("the relay is already running")
         self._settings = replace(self._settings, connection=require_url(self._settings.connection))
-        harness = harnesses.get(self._settings.connection.target.alternatives[0].peer)
+        peer = self._settings.connection.target.alternatives[0].peer
+        harness = harnesses.get(peer)
         if harness is None:
             self._loop = RelayLoop(self._open_storage, self._settings, Clock())
         else:
             self._loop = HarnessRelayLoop(self._open_storage, self._settings, harness)
+        add_run(self._loop, "relay", peer)
         return self._loop
 
     def __enter__(self) -> Self:
