@@ -527,3 +527,42 @@ def test_a_pydantic_1_model_is_refused_at_registration(wrap):
         v1 = pytest.importorskip("pydantic.v1")
         with pytest.raises(TypeError, match="pydantic 2"):
             decode_for(wrap(v1.create_model("Order", id=(int, ...))), None)
+
+
+# Excluded fields
+
+
+@dataclass
+class Customer:
+    name: str
+    password: Annotated[str, Field(exclude=True)]
+
+
+@dataclass
+class Visit:
+    customer: Annotated[Customer, Field(alias="user")]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "wrap"),
+    [
+        (Customer, lambda customer: customer),
+        (Any, lambda customer: customer),
+        (Any, Visit),
+        (dict, lambda customer: {"customers": [customer]}),
+        (list[Any], lambda customer: [(customer,)]),
+    ],
+)
+def test_excluded_field_stays_out_of_an_envelope(annotation, wrap):
+    envelope = create_model("Envelope", payload=(annotation, ...))
+    text = json_message(envelope(payload=wrap(Customer("ann", "hunter2")))).text
+    assert '{"name":"ann"}' in text
+
+
+def test_field_may_be_written_under_the_name_of_an_excluded_one():
+    @dataclass
+    class Card:
+        number: Annotated[str, Field(exclude=True)]
+        masked: Annotated[str, Field(serialization_alias="number")]
+
+    assert json_message(Card("1234", "**34")).text == '{"number":"**34"}'
