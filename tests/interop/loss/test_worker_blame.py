@@ -13,6 +13,13 @@ from tests.support.app import run_until, take, wait_for
 from tests.support.scenarios.blame_scenarios import BlameScenarios
 
 
+@pytest.fixture(autouse=True)
+def reconnect_without_backing_off(monkeypatch):
+    """A series of cuts would otherwise take up to five seconds for each."""
+    for api in ("sync", "aio"):
+        monkeypatch.setattr(f"jmsish.{api}.worker.unit.MIN_UPTIME_SECONDS", 0)
+
+
 @on_brokers("artemis")
 class TestArtemis(BlameScenarios):
     cuts = 3  # one can count several times, and Artemis moves a message to its own DLQ at the tenth delivery
