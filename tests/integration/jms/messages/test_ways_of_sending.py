@@ -252,6 +252,16 @@ def test_text_that_is_not_utf8_does_not_declare_its_class(senders, profile):
     assert (fields.MESSAGE_TYPE in senders.receive().annotations) == (profile == "bundled")
 
 
+@pytest.mark.parametrize(
+    ("encoding", "charset"), [("ISO-8859-1", "iso-8859-1"), ("latin-1", "iso-8859-1"), ("utf_16_le", "utf-16le")]
+)
+def test_data_names_its_character_set_in_the_content_type(senders, profile, encoding, charset):
+    """Qpid JMS ignores the content encoding, and lacks some of Python's names."""
+    senders.producer("out", labelled("café", "text/plain", encoding))
+    expected = f"text/plain; charset={charset}" if profile == "rabbitmq" else "text/plain"
+    assert senders.receive().content_type == expected
+
+
 # Streams
 
 BODY = bytes(range(256)) * 600
