@@ -11,6 +11,8 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
+from jmsish.client.commit import commit, rollback
+from jmsish.client.receive import receive
 from jmsish.codec.conditions import INTERNAL_ERROR
 from jmsish.codec.decoder import DecodeError
 from jmsish.errors import JMSError
@@ -112,10 +114,10 @@ class ClientRun(Rig):
             if producer is not None:
                 attempt(lambda: self.run(producer.send(encode(f"m{number}"), None)))  # noqa: B023 - called at once
             if consumer is not None:
-                attempt(lambda: self.run(consumer.receive(None, wait=False)))
+                attempt(lambda: self.run(receive(consumer, None, wait=False)))
             if session.mode is AcknowledgeMode.TRANSACTED and self.rng.random() < 0.5:
-                ending = self.rng.choice((session.commit, session.rollback))
-                attempt(lambda: self.run(ending()))  # noqa: B023 - called at once
+                ending = self.rng.choice((commit, rollback))
+                attempt(lambda: self.run(ending(session)))  # noqa: B023 - called at once
         if consumer is not None:
             attempt(lambda: self.run(consumer.close()))
 

@@ -8,6 +8,8 @@ from contextlib import suppress
 import pytest
 
 from jmsish import AcknowledgeMode
+from jmsish.client.commit import commit, rollback
+from jmsish.client.receive import receive
 from tests.support.protocol.racing_peer import RacingPeer
 
 SEEDS = int(os.environ.get("JMSISH_ORDER_SEEDS", "150"))
@@ -51,7 +53,7 @@ class Program:
         if self.peer.sent < expected:
             self.peer.send()
         self.peer.core.now += 3600  # Every fetch from an idle consumer is due.
-        delivery = self.peer.run(self.consumers[-1].receive(None, wait=self.random.random() < 0.7))
+        delivery = self.peer.run(receive(self.consumers[-1], None, wait=self.random.random() < 0.7))
         assert delivery is not None
         self.note_stranded()
         if int(delivery.context.body) != expected and expected in self.may_be_late:
@@ -78,18 +80,18 @@ class Program:
         while delivery is not None:
             numbers.append(int(delivery.context.body))
             self.peer.core.now += 3600
-            delivery = self.peer.run(self.consumers[-1].receive(None, wait=False))
+            delivery = self.peer.run(receive(self.consumers[-1], None, wait=False))
         assert sorted(numbers) == list(range(self.done + self.held + 1, self.peer.sent + 1))
 
     def commit(self):
         if self.session.controller is None:
             self.session.deliveries.acknowledge(None)
         else:
-            self.peer.run(self.session.commit())
+            self.peer.run(commit(self.session))
         self.done, self.held = self.done + self.held, 0
 
     def fail(self):
-        self.peer.run(self.session.recover() if self.session.controller is None else self.session.rollback())
+        self.peer.run(self.session.recover() if self.session.controller is None else rollback(self.session))
         self.failures.update(range(self.done + 1, self.done + self.held + 1))
         self.held = 0
 

@@ -11,8 +11,10 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
+from jmsish.client.commit import commit, rollback
 from jmsish.client.errors import error_for_outcome
 from jmsish.client.operations import StepFuture
+from jmsish.client.receive import receive
 from jmsish.errors import ConnectionLostError, TransactionInDoubtError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.cutting import TO_BROKER, TO_CLIENT, CuttingRig, bodies, remaining_messages
@@ -55,7 +57,7 @@ class Reconnecting(RuleBasedStateMachine):
 
     @rule()
     def take(self) -> None:
-        delivery = self.rig.run(self.consumer.receive(None, wait=False))
+        delivery = self.rig.run(receive(self.consumer, None, wait=False))
         if delivery is not None:
             self.taken.append(decode(delivery).partition("*")[0])
 
@@ -68,7 +70,7 @@ class Reconnecting(RuleBasedStateMachine):
 
     @rule()
     def commit(self) -> None:
-        result = self.rig.outcome(self.session.commit())
+        result = self.rig.outcome(commit(self.session))
         if result is None:
             self.committed[0].extend(self.taken)
             self.committed[1].extend(self.produced)
@@ -81,7 +83,7 @@ class Reconnecting(RuleBasedStateMachine):
 
     @rule()
     def roll_back(self) -> None:
-        assert self.rig.outcome(self.session.rollback()) is None
+        assert self.rig.outcome(rollback(self.session)) is None
         self.taken, self.produced = [], []
 
     @rule()

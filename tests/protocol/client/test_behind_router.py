@@ -7,11 +7,13 @@ import pytest
 import jmsish
 from jmsish._api.metadata import ConnectionMetaData
 from jmsish.client.browser import ClientBrowser
+from jmsish.client.commit import commit
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.errors import error_for_outcome, is_target_unavailable, is_unheard, is_unroutable
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import StepFuture
 from jmsish.client.producer import ClientProducer
+from jmsish.client.receive import receive
 from jmsish.client.subscriptions import Subscription
 from jmsish.codec import encode
 from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError
@@ -252,7 +254,7 @@ class TestLostCoordinator:
 
     def test_the_consumer_attaches_again_after_the_coordinator(self, peer):
         consumer = peer.consumer(peer.session())
-        receiving = peer.begin(consumer.receive(None))
+        receiving = peer.begin(receive(consumer, None))
         peer.lose_broker()
         peer.tick()
         assert not any(link.attached for link in peer.links)
@@ -260,7 +262,7 @@ class TestLostCoordinator:
         peer.tick()
         peer.enqueue(1)
         assert peer.run(receiving).payload == message(1)
-        peer.run(consumer.session.commit())
+        peer.run(commit(consumer.session))
         assert peer.take_log()[-2:] == ["commit", "declare"]
 
     def test_a_transaction_with_work_fails_and_its_consumer_goes_on(self, peer):
@@ -272,7 +274,7 @@ class TestLostCoordinator:
         peer.tick()
         assert peer.links[-1].credit == 10
         with pytest.raises(jmsish.TransactionRolledBackError):
-            peer.run(consumer.session.commit())
+            peer.run(commit(consumer.session))
 
     def test_a_send_times_out_during_the_outage(self, peer):
         producer = peer.producer(peer.session())
@@ -312,7 +314,7 @@ class TestLostCoordinator:
         peer.run(producer.send(message(1), None))
         peer.answer = lambda fail: MODIFIED_FAILED
         with pytest.raises(jmsish.TransactionInDoubtError):
-            peer.run(producer.session.commit())
+            peer.run(commit(producer.session))
 
 
 @pytest.mark.parametrize("refuse", [lambda link, error: link.refuse(error), refuse_over_link_route])

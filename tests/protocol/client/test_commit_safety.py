@@ -3,6 +3,7 @@
 import pytest
 
 import jmsish
+from jmsish.client.commit import commit, rollback
 from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, Rejected, TransactionalState
 from tests.support.protocol.peer import Peer, message
 
@@ -36,12 +37,12 @@ def test_rejected_send_rolls_back_with_the_broker_reason(properties, outcome):
     peer = LenientPeer(properties=properties)
     session, producer = send_one(peer, outcome)
     with pytest.raises(jmsish.TransactionRolledBackError) as raised:
-        peer.run(session.commit())
+        peer.run(commit(session))
     assert (raised.value.condition, raised.value.description) == ("amqp:resource-limit-exceeded", "queue is full")
     assert peer.take_log() == ["transfer", "rollback", "declare"]
     peer.outcome = ACCEPTED
     assert producer.post(message(2), None)
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == ["transfer", "commit", "declare"]
 
 
@@ -50,7 +51,7 @@ def test_released_or_unanswered_send_rolls_back(outcome):
     peer = LenientPeer()
     session, _ = send_one(peer, outcome)
     with pytest.raises(jmsish.TransactionRolledBackError):
-        peer.run(session.commit())
+        peer.run(commit(session))
     assert peer.take_log() == ["transfer", "rollback", "declare"]
 
 
@@ -59,23 +60,23 @@ def test_rejection_counts_after_the_producer_has_closed():
     session, producer = send_one(peer, FULL)
     peer.run(producer.close())
     with pytest.raises(jmsish.TransactionRolledBackError, match="queue is full"):
-        peer.run(session.commit())
+        peer.run(commit(session))
 
 
 def test_late_rejection_does_not_affect_the_next_transaction():
     peer = LenientPeer()
     session, producer = send_one(peer, FULL)
-    peer.run(session.rollback())
+    peer.run(rollback(session))
     peer.outcome = ACCEPTED
     assert producer.post(message(2), None)
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log()[-2:] == ["commit", "declare"]
 
 
 def test_bundled_broker_gets_presettled_sends():
     peer = LenientPeer(properties={"product": "jmsish"})
     session, _ = send_one(peer, None)
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == ["transfer", "commit", "declare"]
 
 

@@ -4,6 +4,7 @@ import pytest
 
 import jmsish
 from jmsish.client.discards import INTERVAL_SECONDS
+from jmsish.client.receive import receive
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.message.sections import Header
 from jmsish.errors import ConnectionLostError
@@ -43,7 +44,7 @@ def test_first_discard_is_logged_at_once_and_the_rest_together(caplog, reason, f
     peer = Peer(max_redeliveries=1)
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
     peer.messages = [PAYLOADS[reason]] * 30
-    assert peer.run(consumer.receive(None, wait=False)) is None
+    assert peer.run(receive(consumer, None, wait=False)) is None
     assert len(caplog.records) == 1
     finish(peer)
     assert counts(caplog, reason) == [1, 29]

@@ -4,6 +4,7 @@ import pytest
 
 from jmsish import AcknowledgeMode, Queue
 from jmsish.client.browser import ClientBrowser
+from jmsish.client.receive import receive
 from jmsish.codec.states import AmqpError
 from tests.support.protocol.peer import Peer, message
 
@@ -39,7 +40,7 @@ def test_late_response_does_not_end_the_next_drain(browses):
         consumer = peer.consumer(session, prefetch=2)
 
     def take_next():
-        return peer.run(browser.browse() if browses else consumer.receive(None, wait=False))
+        return peer.run(browser.browse() if browses else receive(consumer, None, wait=False))
 
     peer.enqueue(5)
     assert [delivery.payload for delivery in iter(take_next, None)] == [message(number) for number in range(1, 6)]
@@ -64,5 +65,5 @@ def test_poll_leaves_presettled_messages_with_a_sibling():
     peer.pump()
     peer.links[0].send(message(1), settled=True)
     peer.pump()
-    assert peer.run(second.receive(None, wait=False)) is None
+    assert peer.run(receive(second, None, wait=False)) is None
     assert peer.receive(first, 1) == [message(1)]

@@ -7,6 +7,7 @@ import pytest
 from jmsish.client.browser import ClientBrowser
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.held import HeldDeliveries
+from jmsish.client.receive import receive
 from jmsish.codec.message import encode_message
 from jmsish.codec.message.sections import Header
 from jmsish.destination import Queue, Topic
@@ -33,7 +34,7 @@ def expired(first: int, last: int) -> list[bytes]:
 
 def bodies(peer: Peer, consumer: ClientConsumer, wait: bool = False) -> list[int]:
     received = []
-    while (delivery := peer.run(consumer.receive(None, wait=wait))) is not None:
+    while (delivery := peer.run(receive(consumer, None, wait=wait))) is not None:
         received.append(int(delivery.payload.rpartition(b"m")[2]))
     return received
 
@@ -96,7 +97,7 @@ def test_brokers_record_shows_a_dead_letter(record, header, is_delivered) -> Non
     peer = Peer()
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
     peer.messages = [encode_message(header=header, annotations={record: "expired"}) + expiring(1, -1)]
-    delivery = peer.run(consumer.receive(None, wait=False))
+    delivery = peer.run(receive(consumer, None, wait=False))
     assert (delivery and delivery.context.jms_expiration) == (0 if is_delivered else None)
 
 
@@ -107,13 +108,13 @@ def test_local_expiry_can_be_disabled(is_worker, expiration) -> None:
     if is_worker:
         HeldDeliveries(consumer, on_loss=lambda: None)
     peer.messages = expired(1, 1)
-    assert peer.run(consumer.receive(None, wait=False)).context.jms_expiration == expiration
+    assert peer.run(receive(consumer, None, wait=False)).context.jms_expiration == expiration
 
 
 def test_zero_prefetch_replaces_an_expired_message() -> None:
     peer = Peer()
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO), prefetch=0)
-    receiving = peer.begin(consumer.receive(None))
+    receiving = peer.begin(receive(consumer, None))
     peer.messages = [*expired(1, 1), message(2)]
     delivery = peer.run(receiving)
     assert delivery is not None and delivery.payload == message(2)

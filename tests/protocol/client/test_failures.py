@@ -15,6 +15,7 @@ from jmsish.client.errors import (
     is_unroutable,
     wrap_error,
 )
+from jmsish.client.receive import receive
 from jmsish.codec.states import MODIFIED_FAILED, MODIFIED_FAILED_UNDELIVERABLE, RELEASED, AmqpError, Rejected
 from jmsish.destination import Queue, Topic
 from jmsish.errors import (
@@ -35,7 +36,7 @@ def test_a_stored_failure_does_not_collect_tracebacks(owner):
     peer = Peer()
     session = peer.session(AcknowledgeMode.AUTO)
     consumer = peer.consumer(session)
-    receiving = consumer.receive(None)
+    receiving = receive(consumer, None)
     future, _ = next(receiving)
     peer.engine.close(AmqpError("amqp:connection:forced", "shutting down"))
     peer.pump()

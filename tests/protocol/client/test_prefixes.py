@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.receive import receive
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.destination import Queue, TemporaryQueue, TemporaryTopic, Topic
 from jmsish.message import Message
@@ -17,7 +18,7 @@ def received(peer: Peer, payload: bytes) -> Message:
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
     peer.messages = [payload]
     peer.pump()
-    delivery: Any = peer.run(consumer.receive(None, wait=False))
+    delivery: Any = peer.run(receive(consumer, None, wait=False))
     message: Message = delivery.context
     return message
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit
 from jmsish.client.errors import error_for_outcome
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.producer import MAX_CACHED_LINKS, ClientProducer
@@ -206,7 +207,7 @@ def test_transacted_send_is_unsettled_and_carries_the_id() -> None:
     (delivery,) = peer.posted
     assert isinstance(delivery.remote_state, TransactionalState) and delivery.remote_state.txn_id == b"txn-1"
     assert not delivery.remote_settled
-    peer.run(session.commit())
+    peer.run(commit(session))
 
 
 # --- Completions (JMS 3.1, 7.3)
@@ -322,7 +323,7 @@ def test_commit_fails_if_a_close_dropped_a_send() -> None:
         peer.run(producer.close())
     set_session_window(peer, True)
     with pytest.raises(TransactionRolledBackError):
-        peer.run(producer.session.commit())
+        peer.run(commit(producer.session))
 
 
 @pytest.mark.parametrize("closed", ["producer", "session"])

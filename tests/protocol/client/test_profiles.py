@@ -8,6 +8,7 @@ import pytest
 
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
+from jmsish.client.receive import receive
 from jmsish.client.subscriptions import Subscription
 from jmsish.codec.states import Modified
 from jmsish.destination import Queue, Topic
@@ -15,7 +16,7 @@ from jmsish.engine.link import Link
 from jmsish.errors import OperationTimeoutError, UnsupportedFeatureError
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.rig import new_consumer
-from tests.support.protocol.peer import Peer
+from tests.support.protocol.peer import SESSION_CALLS, Peer
 
 AUTO = AcknowledgeMode.AUTO
 RABBIT_3 = {"product": "RabbitMQ", "version": "3.10.8"}
@@ -161,7 +162,7 @@ def test_only_accepted_is_sent_in_a_transaction(end: str) -> None:
     consumer = peer.consumer(session)
     peer.enqueue(5)
     peer.receive(consumer, 2)
-    peer.run(getattr(session, end)())
+    peer.run(SESSION_CALLS[end](session))
     lines = [line for line in peer.take_log() if "in a transaction" in line]
     assert lines and all(line.startswith("accepted in a transaction") for line in lines)
     assert peer.core.profile.outcomes_in_transaction == ("accepted",)
@@ -180,7 +181,7 @@ def test_rabbitmq_3_credit_is_revoked_without_a_drain() -> None:
     _ignore_drains(peer)
     consumer = consumer_of(peer)
     peer.take_log()
-    assert peer.run(consumer.receive(None, wait=False)) is None
+    assert peer.run(receive(consumer, None, wait=False)) is None
     lines = peer.take_log()
     assert "credit 0" in lines and "drain" not in lines
     assert lines[-1] == "credit 10", "the credit must be restored"
@@ -190,7 +191,7 @@ def test_message_in_flight_survives_revoking_the_credit() -> None:
     peer = Peer(properties=RABBIT_3)
     _ignore_drains(peer)
     consumer = consumer_of(peer)
-    steps = peer.begin(consumer.receive(None, wait=False))
+    steps = peer.begin(receive(consumer, None, wait=False))
     peer.messages.append(b"\x00\x53\x77\xa1\x02m1")
     link: Link = peer.links[0]
     link.send(peer.messages.pop())  # Sent before the broker sees the revocation.
@@ -200,7 +201,7 @@ def test_message_in_flight_survives_revoking_the_credit() -> None:
 def test_missing_echo_times_out() -> None:
     peer = Peer(properties=RABBIT_3)
     consumer = consumer_of(peer)
-    steps = consumer.receive(None, wait=False)
+    steps = receive(consumer, None, wait=False)
     next(steps)
     with pytest.raises(OperationTimeoutError):
         for _ in range(20):

@@ -6,8 +6,10 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit
 from jmsish.client.operations import StepFuture
 from jmsish.client.reattach import MAX_RAPID_REATTACHES, MAX_REDIRECTS, MIN_IDLE_SECONDS, ReattachPolicy
+from jmsish.client.receive import receive
 from jmsish.codec.states import AmqpError
 from jmsish.engine.link import Link
 from jmsish.errors import ConnectionLostError, JMSError
@@ -78,7 +80,7 @@ def test_dropped_prefetch_is_reported_and_redelivered(events: list[Any]) -> None
 def test_blocked_receive_survives_the_reattach(events: list[Any]) -> None:
     peer = peer_with(events)
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
-    steps = peer.begin(consumer.receive(None))
+    steps = peer.begin(receive(consumer, None))
     detach_as_idle(peer, peer.links[-1])
     peer.enqueue(1)
     assert peer.run(steps).payload == message(1)
@@ -116,7 +118,7 @@ def test_idle_control_link_is_reattached_on_demand() -> None:
     consumer = peer.consumer(session)
     peer.enqueue(1)
     assert peer.receive(consumer, 1) == [message(1)]
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert len(peer.coordinators) == 2
 
 

@@ -3,6 +3,7 @@
 import pytest
 
 from jmsish import AcknowledgeMode, Queue
+from jmsish.client.receive import receive
 from jmsish.codec import encode, encode_described
 from jmsish.types import Long, Symbol
 from tests.support.protocol.peer import Peer, message
@@ -44,7 +45,7 @@ def test_resumes_at_the_oldest_unacknowledged_message_even_after_a_close():
     peer, session, consumer = open_stream(AcknowledgeMode.INDIVIDUAL)
     publish(peer, range(100, 130))
     for offset in range(100, 130):
-        delivery = peer.run(consumer.receive(None, wait=False))
+        delivery = peer.run(receive(consumer, None, wait=False))
         if offset != 103:
             session.deliveries.acknowledge(delivery)
     assert len(consumer.resume_point._received) <= 4, "finished messages must not be kept"

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from jmsish.client.commit import commit
+from jmsish.client.receive import receive
 from jmsish.engine.transfers import OutgoingStream
 from jmsish.errors import IllegalStateError, JMSError, MessageFormatError, TransactionRolledBackError
 from jmsish.modes import AcknowledgeMode
-from tests.support.protocol.peer import Peer, message
+from tests.support.protocol.peer import SESSION_CALLS, Peer, message
 
 
 def test_session_close_wakes_a_blocked_reader() -> None:
@@ -17,7 +19,7 @@ def test_session_close_wakes_a_blocked_reader() -> None:
     (link,) = peer.links
     stream = OutgoingStream(link, state=None, settled=False, context=None)
     stream.put(b"\x00Su\xb0\x00\x01\x00\x00" + bytes(1000), last=False)
-    delivery = peer.run(consumer.receive(None))
+    delivery = peer.run(receive(consumer, None))
     body = session.streamed_body
     assert body is not None and body.delivery is delivery
     assert body.take(2000) == bytes(1000) and body.take(1) is None
@@ -35,7 +37,7 @@ def test_aborted_body_raises_and_the_session_continues() -> None:
     (link,) = peer.links
     stream = OutgoingStream(link, state=None, settled=False, context=None)
     stream.put(b"\x00Su\xb0\x00\x01\x00\x00" + bytes(1000), last=False)
-    peer.run(consumer.receive(None))
+    peer.run(receive(consumer, None))
     body = session.streamed_body
     assert body is not None and len(body.take(5) or b"") == 5
     stream.abort()
@@ -61,7 +63,7 @@ def test_malformed_body_raises_a_format_error(data: bytes, text: str) -> None:
     (link,) = peer.links
     stream = OutgoingStream(link, state=None, settled=False, context=None)
     stream.put(data[:600], last=False)
-    delivery = peer.run(consumer.receive(None))
+    delivery = peer.run(receive(consumer, None))
     body = session.streamed_body
     assert body is not None and body.delivery is delivery
     stream.put(data[600:], last=True)
@@ -78,7 +80,7 @@ def test_footer_is_not_part_of_the_body() -> None:
     (link,) = peer.links
     stream = OutgoingStream(link, state=None, settled=False, context=None)
     stream.put(b"\x00Su\xa0\x05hello\x00Su\xa0\x06 world", last=False)
-    peer.run(consumer.receive(None))
+    peer.run(receive(consumer, None))
     body = session.streamed_body
     assert body is not None
     stream.put(b"\x00Sx\xc1\x01\x00", last=True)
@@ -103,7 +105,7 @@ def receive_half(mode):
     consumer = peer.consumer(session)
     peer.take_log()
     stream = start_body(peer.links[0])
-    peer.run(consumer.receive(None))
+    peer.run(receive(consumer, None))
     return peer, session, stream
 
 
@@ -123,7 +125,7 @@ def settlements(peer):
 )
 def test_operation_waits_for_the_last_frame(mode, operation, expected):
     peer, session, stream = receive_half(mode)
-    steps = peer.begin(getattr(session, operation)())
+    steps = peer.begin(SESSION_CALLS[operation](session))
     assert settlements(peer) == []
     stream.put(bytes(1000), last=True)
     peer.run(steps)
@@ -152,7 +154,7 @@ def test_prefetched_stream_is_released_after_the_last_frame():
 
 def test_commit_rolls_back_if_the_link_ends_mid_body():
     peer, session, _ = receive_half(AcknowledgeMode.TRANSACTED)
-    steps = peer.begin(session.commit())
+    steps = peer.begin(commit(session))
     peer.links[0].detach()
     with pytest.raises(TransactionRolledBackError):
         peer.run(steps)
@@ -162,7 +164,7 @@ def test_commit_rolls_back_if_the_link_ends_mid_body():
 def test_commit_rolls_back_if_the_last_frame_is_late():
     peer, session, stream = receive_half(AcknowledgeMode.TRANSACTED)
     with pytest.raises(TransactionRolledBackError, match="request_timeout"):
-        peer.run(session.commit())
+        peer.run(commit(session))
     stream.put(bytes(1000), last=True)
     assert settlements(peer) == ["rollback", "failed 0"]
 

@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit, rollback
+from jmsish.client.receive import receive
 from jmsish.codec.states import ACCEPTED, AmqpError, Modified, Rejected
 from jmsish.codec.termini import Source
 from jmsish.engine.link import Link
@@ -43,7 +45,7 @@ def test_commit_sends_only_discharge_and_declare() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.take_log()
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == ["commit", "declare"]
 
 
@@ -55,7 +57,7 @@ def test_frame_order_of_receive_send_and_commit() -> None:
     peer.take_log()
     assert consumer.receive_now() is not None
     assert producer.post(message(9), None)
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == ["transfer", "accepted in a transaction 0", "commit", "declare"]
 
 
@@ -65,14 +67,14 @@ def test_closed_consumer_detaches_after_the_commit() -> None:
     peer.take_log()
     peer.run(consumer.close())
     assert peer.take_log() == ["drain", "released 2-4"]
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == ["commit", "declare", "detach"]
 
 
 def test_consumer_closed_after_commit_detaches_at_once() -> None:
     peer = Peer()
     session, consumer = received_two_of_five(peer)
-    peer.run(session.commit())
+    peer.run(commit(session))
     peer.take_log()
     peer.run(consumer.close())
     assert peer.take_log() == ["drain", "released 2-4", "detach"]
@@ -82,7 +84,7 @@ def test_rollback_releases_before_granting_credit() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.take_log()
-    peer.run(session.rollback())
+    peer.run(rollback(session))
     assert peer.take_log() == ["drain", "rollback", "declare", "released 2-4", "credit 10"]
 
 
@@ -91,7 +93,7 @@ def test_closed_consumer_detaches_after_the_rollback() -> None:
     session, consumer = received_two_of_five(peer)
     peer.take_log()
     peer.run(consumer.close())
-    peer.run(session.rollback())
+    peer.run(rollback(session))
     assert peer.take_log() == ["drain", "released 2-4", "rollback", "declare", "detach"]
 
 
@@ -104,7 +106,7 @@ def test_full_buffer_needs_no_drain() -> None:
     peer.receive(consumer, 2)
     peer.take_log()
     consumer.prefetch = 5
-    peer.run(session.rollback())
+    peer.run(rollback(session))
     assert peer.take_log() == ["rollback", "declare", "released 2-4", "credit 5"]
 
 
@@ -113,7 +115,7 @@ def test_messages_arriving_during_the_drain_are_released() -> None:
     session, consumer = received_two_of_five(peer)
     peer.answers_drains = False
     peer.take_log()
-    steps = peer.begin(session.rollback())
+    steps = peer.begin(rollback(session))
     data = peer.core.take_output()
     peer.messages = [message(6), message(7)]  # In flight when the drain arrives.
     peer.engine.receive(data)
@@ -130,7 +132,7 @@ def test_drain_timeout_does_not_prevent_the_rollback() -> None:
     peer.answers_drains = False
     peer.take_log()
     with pytest.raises(OperationTimeoutError):
-        peer.run(session.rollback())
+        peer.run(rollback(session))
     lines = peer.take_log()
     assert lines[0] == lines[1] == "drain", "the drain must be retried"
     assert [line for line in lines if line != "drain"][:2] == ["rollback", "declare"]
@@ -150,12 +152,12 @@ def test_rejected_discharge_is_a_rollback() -> None:
     session, _ = received_two_of_five(peer)
     peer.answer = lambda fail: Rejected(AmqpError("amqp:transaction:rollback", "no room"))
     with pytest.raises(TransactionRolledBackError, match="no room") as caught:
-        peer.run(session.commit())
+        peer.run(commit(session))
     assert caught.value.condition == "amqp:transaction:rollback"
     lines = peer.take_log()
     assert lines[-5:] == ["commit", "declare", "drain", "released 2-4", "credit 10"]
     peer.answer = None
-    peer.run(session.commit())  # An empty transaction sends nothing.
+    peer.run(commit(session))  # An empty transaction sends nothing.
     assert peer.take_log() == []
 
 
@@ -168,11 +170,11 @@ def test_control_link_loss_before_commit_rolls_back() -> None:
     peer.receive(consumer, 1)
     assert not any("in a transaction" in line for line in peer.take_log()), "no disposition after the loss"
     with pytest.raises(TransactionRolledBackError, match="too long"):
-        peer.run(session.commit())
+        peer.run(commit(session))
     assert "failed 2" in peer.take_log(), "a message received after the loss must be returned as failed"
     peer.enqueue(1, first=6)
-    assert peer.run(consumer.receive(None, wait=False)) is not None
-    peer.run(session.commit())
+    assert peer.run(receive(consumer, None, wait=False)) is not None
+    peer.run(commit(session))
     assert peer.take_log()[-2:] == ["commit", "declare"], "a fresh transaction on a fresh control link"
 
 
@@ -180,7 +182,7 @@ def test_rollback_detach_during_commit_raises_rolled_back() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.answer = None
-    steps = peer.begin(session.commit())
+    steps = peer.begin(commit(session))
     peer.pump()
     peer.coordinators[0].detach(closed=True, error=AmqpError("amqp:transaction:rollback", "cannot"))
     with pytest.raises(TransactionRolledBackError, match="cannot"):
@@ -192,7 +194,7 @@ def test_rollback_succeeds_after_control_link_loss() -> None:
     session, _ = received_two_of_five(peer)
     peer.coordinators[0].detach(closed=True)
     peer.pump()
-    peer.run(session.rollback())
+    peer.run(rollback(session))
 
 
 def test_commit_timeout_is_in_doubt_and_session_survives() -> None:
@@ -200,11 +202,11 @@ def test_commit_timeout_is_in_doubt_and_session_survives() -> None:
     session, consumer = received_two_of_five(peer)
     peer.answer = None
     with pytest.raises(TransactionInDoubtError):
-        peer.run(session.commit())
+        peer.run(commit(session))
     peer.answer = lambda fail: Rejected(None)
     peer.receive(consumer, 1)
     with pytest.raises(TransactionRolledBackError):
-        peer.run(session.commit())
+        peer.run(commit(session))
 
 
 def test_unanswered_rollback_times_out() -> None:
@@ -212,7 +214,7 @@ def test_unanswered_rollback_times_out() -> None:
     session, _ = received_two_of_five(peer)
     peer.answer = None
     with pytest.raises(OperationTimeoutError):
-        peer.run(session.rollback())
+        peer.run(rollback(session))
 
 
 def test_session_close_rolls_back() -> None:
@@ -278,7 +280,7 @@ def test_drain_waits_for_a_partial_delivery() -> None:
     session, consumer = received_two_of_five(peer)
     link, limit = peer.links[0], peer.links[0].delivery_count + peer.links[0].credit
     peer.answers_drains = False
-    steps = peer.begin(session.rollback())
+    steps = peer.begin(rollback(session))
     peer.pump()
     numbers = {"next_incoming_id": 0, "incoming_window": 2048, "outgoing_window": 2048, "handle": link.handle}
     encoded = message(6)
@@ -321,9 +323,9 @@ def test_detach_during_the_transaction_fails_the_commit(how: str) -> None:
     peer.pump()
     peer.take_log()
     with pytest.raises(TransactionRolledBackError, match="detached"):
-        peer.run(session.commit())
+        peer.run(commit(session))
     assert peer.take_log() == ["rollback", "declare"]
-    peer.run(session.commit())  # The next transaction is unaffected.
+    peer.run(commit(session))  # The next transaction is unaffected.
 
 
 @pytest.mark.parametrize("how", ["received", "sent"])
@@ -337,23 +339,23 @@ def test_detach_during_the_commit_leaves_it_in_doubt(how: str) -> None:
 
     peer.answer = answer
     with pytest.raises(TransactionInDoubtError, match="only part") as caught:
-        peer.run(session.commit())
+        peer.run(commit(session))
     assert (caught.value.received, caught.value.sent) == ((2, 0) if how == "received" else (0, 1))
     peer.answer = lambda fail: ACCEPTED
-    peer.run(session.commit())
+    peer.run(commit(session))
 
 
 def test_detach_during_the_drain_does_not_prevent_the_rollback() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.answers_drains = False
-    rollback = peer.begin(session.rollback())
+    steps = peer.begin(rollback(session))
     last_link(peer).detach(closed=True, error=DETACH_FORCED)
     peer.take_log()
     with pytest.raises(JMSError, match="not wanted here"):
-        peer.run(rollback)
+        peer.run(steps)
     assert peer.take_log()[-2:] == ["rollback", "declare"]
-    peer.run(session.commit())  # The next transaction is unaffected.
+    peer.run(commit(session))  # The next transaction is unaffected.
 
 
 def test_detach_of_an_unused_link_does_not_affect_commit() -> None:
@@ -363,7 +365,7 @@ def test_detach_of_an_unused_link_does_not_affect_commit() -> None:
     last_link(peer).detach(closed=True, error=DETACH_FORCED)
     peer.pump()
     peer.take_log()
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == ["commit", "declare"]
 
 

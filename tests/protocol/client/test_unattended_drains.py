@@ -2,6 +2,8 @@
 
 import pytest
 
+from jmsish.client.commit import commit, roll_back_nowait, rollback
+from jmsish.client.receive import receive
 from tests.support.protocol.peer import Peer
 
 
@@ -18,10 +20,10 @@ def consumer(peer):
     peer.receive(consumer, 1)
     peer.answers_drains = False
     peer.take_log()
-    rollback = consumer.session.rollback()
-    next(rollback)
+    steps = rollback(consumer.session)
+    next(steps)
     with pytest.raises(KeyboardInterrupt):
-        rollback.throw(KeyboardInterrupt())
+        steps.throw(KeyboardInterrupt())
     return consumer
 
 
@@ -32,7 +34,7 @@ def test_rollback_is_written_at_once_and_before_the_release(peer, consumer):
 def test_late_arrivals_are_held_until_a_repeated_drain_is_answered(peer, consumer):
     peer.take_log()
     peer.enqueue(2, 3)
-    assert peer.run(consumer.receive(1.0)) is None
+    assert peer.run(receive(consumer, 1.0)) is None
     peer.answers_drains = True
     peer.core.tick(1)
     assert peer.take_log() == ["drain", "released 2-3", "credit 10"]
@@ -46,7 +48,7 @@ def test_drain_that_is_never_answered_ends_with_one_release(peer, consumer):
     peer.core.tick(11)
     assert [line for line in peer.take_log() if line != "drain"] == ["released 2-4", "credit 10"]
     peer.enqueue(1)
-    assert peer.run(consumer.receive(None)).context.body == "m1"
+    assert peer.run(receive(consumer, None)).context.body == "m1"
 
 
 def test_silent_broker_does_not_end_the_drain(peer, consumer):
@@ -79,9 +81,9 @@ def test_drain_that_a_rollback_joins_grants_no_credit_before_its_response():
     peer.receive(consumer, 1)
     peer.take_log()
     peer.answer = None
-    commit = consumer.session.commit()
-    next(commit)
+    steps = commit(consumer.session)
+    next(steps)
     with pytest.raises(KeyboardInterrupt):
-        commit.throw(KeyboardInterrupt())
-    consumer.session.roll_back_nowait()
+        steps.throw(KeyboardInterrupt())
+    roll_back_nowait(consumer.session)
     assert peer.take_log() == ["drain", "released 1", "rollback", "declare"]

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from jmsish.client.receive import receive
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message
@@ -11,7 +12,7 @@ from tests.support.protocol.peer import Peer, message
 
 def interrupt(error):
     def end_wait(peer, consumer):
-        receiving = consumer.receive(None)
+        receiving = receive(consumer, None)
         next(receiving)
         yield
         with pytest.raises(error):
@@ -21,7 +22,7 @@ def interrupt(error):
 
 
 def stop_during_receive(peer, consumer):
-    receiving = consumer.receive(None)
+    receiving = receive(consumer, None)
     next(receiving)
     yield
     peer.core.stop()
@@ -112,7 +113,7 @@ def test_a_message_that_arrives_after_a_slow_final_poll_is_released():
     peer = Peer()
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO), prefetch=0)
     peer.answers_drains = False
-    receiving = consumer.receive(5.0)
+    receiving = receive(consumer, 5.0)
     _, deadline = next(receiving)
     with pytest.raises(StopIteration):
         while True:
@@ -134,7 +135,7 @@ def test_the_response_to_the_withdrawal_does_not_end_the_next_poll():
 def test_a_waiting_receive_gets_credit_again_when_the_connection_starts():
     peer = Peer()
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO), prefetch=0)
-    receiving = peer.begin(consumer.receive(None))
+    receiving = peer.begin(receive(consumer, None))
     peer.core.stop()
     peer.pump()
     peer.core.start()

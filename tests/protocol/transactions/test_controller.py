@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit, rollback
 from jmsish.codec.states import ACCEPTED, AmqpError, Rejected
 from jmsish.codec.termini import Coordinator, Source
 from jmsish.codec.transactions import Declare, Discharge, decode_control
@@ -120,7 +121,7 @@ def test_control_link_detach_is_answered(closed: bool) -> None:
 def test_control_messages_are_unsettled_amqp_values() -> None:
     peer = Peer()
     session, _, _ = session_with_work(peer)
-    peer.run(session.commit())
+    peer.run(commit(session))
     frames = control_transfers(peer)
     assert len(frames) == 3 and not any(frame.settled for frame in frames)
     commands = [decode_control(frame.payload) for frame in frames]
@@ -134,9 +135,9 @@ def test_one_credit_per_command_is_enough() -> None:
     session, consumer, producer = session_with_work(peer)
     for number in range(5):
         peer.run(producer.send(message(20 + number), None))
-        peer.run(session.commit())
+        peer.run(commit(session))
         peer.run(producer.send(message(30 + number), None))
-        peer.run(session.rollback())
+        peer.run(rollback(session))
     assert [command for command in peer.commands if command != "declare"] == ["commit", "rollback"] * 5
 
 
@@ -146,7 +147,7 @@ def test_declared_id_is_used_for_work_and_discharge() -> None:
     ids = [frame.state.txn_id for frame in peer.frames if frame.name == "transfer" and frame.state is not None]
     ids += [frame.state.txn_id for frame in peer.frames if frame.name == "disposition" and frame.state is not None]
     assert ids == [b"txn-1", b"txn-1"]
-    peer.run(session.commit())
+    peer.run(commit(session))
     (discharge,) = [decode_control(f.payload) for f in control_transfers(peer) if b"\x53\x32" in f.payload[:8]]
     assert isinstance(discharge, Discharge) and discharge.txn_id == b"txn-1"
 
@@ -156,7 +157,7 @@ def test_response_may_be_settled_or_unsettled(settled: bool) -> None:
     peer = CoordinatorPeer()
     peer.settles = settled
     session, _, _ = session_with_work(peer)
-    peer.run(session.commit())
+    peer.run(commit(session))
     peer.pump()
     assert peer.commands == ["declare", "commit", "declare"]
     assert all(not item.engine_session.outgoing for item in peer.core.sessions)
@@ -165,7 +166,7 @@ def test_response_may_be_settled_or_unsettled(settled: bool) -> None:
 def test_commit_takes_one_round_trip() -> None:
     peer = Peer()
     session, _, _ = session_with_work(peer)
-    steps = peer.begin(session.commit())
+    steps = peer.begin(commit(session))
     data = peer.core.take_output()
     peer.engine.receive(data)
     peer._react()
@@ -180,8 +181,8 @@ def test_empty_transaction_sends_nothing() -> None:
     session = peer.session()
     peer.take_log()
     for _ in range(3):
-        peer.run(session.commit())
-        peer.run(session.rollback())
+        peer.run(commit(session))
+        peer.run(rollback(session))
     assert peer.take_log() == []
 
 
@@ -200,7 +201,7 @@ def test_one_way_transaction_sends_no_extra_frames(method: str) -> None:
         peer.take_log()
         peer.receive(consumer, 1)
         expected = ["accepted in a transaction 0", "commit", "declare"]
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == expected
 
 
@@ -233,8 +234,8 @@ def test_client_never_uses_transactional_acquisition() -> None:
     """As a result, it does not need to revoke credit before a discharge."""
     peer = Peer()
     session, _, _ = session_with_work(peer)
-    peer.run(session.commit())
-    peer.run(session.rollback())
+    peer.run(commit(session))
+    peer.run(rollback(session))
     assert not any(frame.properties for frame in peer.frames if frame.name == "flow")
 
 
@@ -250,7 +251,7 @@ def test_rejected_commit_carries_the_broker_condition(condition: str, caplog: py
         caplog.at_level(logging.INFO, logger="jmsish.client"),
         pytest.raises(TransactionRolledBackError, match="because") as caught,
     ):
-        peer.run(session.commit())
+        peer.run(commit(session))
     assert caught.value.condition == condition
     (record,) = caplog.records
     assert record.levelno == logging.WARNING and "because" in record.getMessage()
@@ -260,7 +261,7 @@ def test_requested_rollback_is_not_logged(caplog: pytest.LogCaptureFixture) -> N
     peer = Peer()
     session, _, _ = session_with_work(peer)
     with caplog.at_level(logging.INFO, logger="jmsish.client"):
-        peer.run(session.rollback())
+        peer.run(rollback(session))
         peer.run(session.close())
     assert not caplog.records
 
@@ -280,7 +281,7 @@ def test_control_link_loss_during_commit(
     """Only a transaction error proves a rollback. Any other detach leaves the commit in doubt."""
     peer = SilentCoordinator()
     session, consumer, producer = session_with_work(peer)
-    steps = peer.begin(session.commit())
+    steps = peer.begin(commit(session))
     peer.pump()
     peer.coordinators[0].detach(closed=True, error=error)
     with caplog.at_level(logging.INFO, logger="jmsish.client"), pytest.raises(expected):
@@ -288,14 +289,14 @@ def test_control_link_loss_during_commit(
     assert len(caplog.records) == 1
     peer.resume()
     peer.run(producer.send(message(10), None))
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.commands[-3:] == ["declare", "commit", "declare"], "the session must continue on a new control link"
 
 
 def test_control_link_loss_during_rollback_succeeds() -> None:
     peer = SilentCoordinator()
     session, _, _ = session_with_work(peer)
-    steps = peer.begin(session.rollback())
+    steps = peer.begin(rollback(session))
     peer.pump()
     peer.coordinators[0].detach(closed=True, error=AmqpError(ROLLBACK, "gone"))
     peer.run(steps)
@@ -309,8 +310,8 @@ def test_control_link_loss_with_work_fails_the_next_commit(caplog: pytest.LogCap
         peer.pump()
     assert len(caplog.records) == 1 and "1 messages sent" in caplog.records[0].getMessage()
     with pytest.raises(TransactionRolledBackError, match="oh"):
-        peer.run(session.commit())
-    peer.run(session.commit())
+        peer.run(commit(session))
+    peer.run(commit(session))
 
 
 def test_control_link_loss_without_work_is_silent(caplog: pytest.LogCaptureFixture) -> None:
@@ -321,7 +322,7 @@ def test_control_link_loss_without_work_is_silent(caplog: pytest.LogCaptureFixtu
         peer.coordinators[0].detach(closed=True)
         peer.pump()
     peer.run(producer.send(message(1), None))
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert not caplog.records and len(peer.coordinators) == 2
 
 
@@ -331,50 +332,50 @@ def test_commit_accepted_before_the_detach_succeeds() -> None:
     session, _, producer = session_with_work(peer)
     peer.declare_answer = None
     peer.detach_after_discharge = True
-    peer.run(session.commit())
+    peer.run(commit(session))
     peer.detach_after_discharge = False
     peer.declare_answer = "declared"
     peer.run(producer.send(message(10), None))
-    peer.run(session.commit())
+    peer.run(commit(session))
 
 
-@pytest.mark.parametrize("commit", [True, False], ids=["commit", "rollback"])
-def test_connection_loss_during_discharge(commit: bool) -> None:
+@pytest.mark.parametrize("is_commit", [True, False], ids=["commit", "rollback"])
+def test_connection_loss_during_discharge(is_commit: bool) -> None:
     peer = SilentCoordinator()
     session, _, _ = session_with_work(peer)
-    steps = peer.begin(session.commit() if commit else session.rollback())
+    steps = peer.begin(commit(session) if is_commit else rollback(session))
     peer.pump()
     peer.core.receive_eof()
-    with pytest.raises(TransactionInDoubtError if commit else ConnectionLostError):
+    with pytest.raises(TransactionInDoubtError if is_commit else ConnectionLostError):
         peer.run(steps)
 
 
 def test_session_end_during_commit_is_in_doubt() -> None:
     peer = SilentCoordinator()
     session, _, _ = session_with_work(peer)
-    steps = peer.begin(session.commit())
+    steps = peer.begin(commit(session))
     peer.pump()
     peer.coordinators[0].session.end(AmqpError("amqp:internal-error", "oh"))
     with pytest.raises(TransactionInDoubtError, match="oh"):
         peer.run(steps)
 
 
-@pytest.mark.parametrize("commit", [True, False], ids=["commit", "rollback"])
-def test_control_link_loss_during_drain_rolls_back(commit: bool) -> None:
+@pytest.mark.parametrize("is_commit", [True, False], ids=["commit", "rollback"])
+def test_control_link_loss_during_drain_rolls_back(is_commit: bool) -> None:
     peer = Peer(cancel_on_commit="always")  # Makes the commit drain too.
     session, _, _ = session_with_work(peer)
     peer.answers_drains = False
-    steps = peer.begin(session.commit() if commit else session.rollback())
+    steps = peer.begin(commit(session) if is_commit else rollback(session))
     peer.pump()
     peer.coordinators[0].detach(closed=True, error=AmqpError("amqp:internal-error", "oh"))
     peer.answers_drains = True
     peer.pump()
-    if commit:
+    if is_commit:
         with pytest.raises(TransactionRolledBackError, match="oh"):
             peer.run(steps)
     else:
         peer.run(steps)
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert [line for line in peer.log if line in ("commit", "rollback")] == []
 
 
@@ -385,12 +386,12 @@ def test_rejected_declare_raises_from_the_next_send() -> None:
     peer = CoordinatorPeer()
     session, _, producer = session_with_work(peer)
     peer.declare_answer = Rejected(AmqpError("amqp:resource-limit-exceeded", "too many transactions"))
-    peer.run(session.commit())
+    peer.run(commit(session))
     with pytest.raises(JMSError, match="too many transactions"):
         peer.run(producer.send(message(10), None))
     peer.declare_answer = "declared"
     peer.run(producer.send(message(10), None))
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.commands[-3:] == ["declare", "commit", "declare"]
 
 
@@ -399,10 +400,10 @@ def test_rejected_rollback_still_succeeds() -> None:
     peer = Peer()
     session, _, producer = session_with_work(peer)
     peer.answer = lambda fail: Rejected(AmqpError("amqp:transaction:unknown-id", "which?"))
-    peer.run(session.rollback())
+    peer.run(rollback(session))
     peer.answer = lambda fail: ACCEPTED
     peer.run(producer.send(message(10), None))
-    peer.run(session.commit())
+    peer.run(commit(session))
     states = [frame.state.txn_id for frame in peer.frames if frame.name == "transfer" and frame.state is not None]
     assert states == [b"txn-1", b"txn-2"]
 
@@ -417,10 +418,10 @@ def test_work_in_a_lost_transaction_is_not_sent() -> None:
     peer.receive(consumer, 1)
     assert not [line for line in peer.take_log() if "transfer" in line or "accepted" in line]
     with pytest.raises(TransactionRolledBackError, match="oh"):
-        peer.run(session.commit())
+        peer.run(commit(session))
     peer.take_log()
     peer.run(producer.send(message(11), None))
-    peer.run(session.commit())
+    peer.run(commit(session))
     assert peer.take_log() == ["attach", "declare", "transfer", "commit", "declare"]
 
 
@@ -428,6 +429,6 @@ def test_connection_loss_fails_send_commit_and_rollback() -> None:
     peer = Peer()
     session, _, producer = session_with_work(peer)
     peer.core.receive_eof()
-    for steps in (producer.send(message(10), None), session.commit(), session.rollback()):
+    for steps in (producer.send(message(10), None), commit(session), rollback(session)):
         with pytest.raises(ConnectionLostError):
             peer.run(steps)

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit, rollback
 from tests.support.client.rig import Rig, encode
 from tests.support.protocol.frames import read
 
@@ -50,7 +51,7 @@ def test_receive_send_and_commit_take_one_round_trip() -> None:
     recorder = RoundTripRecorder()
     assert recorder.consumer.receive_now() is not None
     assert recorder.producer.post(encode("r1"), None)
-    recorder.run(recorder.session.commit())
+    recorder.run(commit(recorder.session))
     assert recorder.sent == [["transfer", "disposition", "transfer", "transfer"]], (
         "post, retirement, discharge, declare"
     )
@@ -64,21 +65,21 @@ def test_many_sends_still_take_one_round_trip(count: int) -> None:
     recorder = RoundTripRecorder()
     for number in range(count):
         assert recorder.producer.post(encode(f"r{number}"), None)
-    recorder.run(recorder.session.commit())
+    recorder.run(commit(recorder.session))
     assert len(recorder.sent) == 1 and recorder.sent[0].count("transfer") == count + 2
     assert recorder.rig.broker.queue("out").depth == count
 
 
 def test_empty_transaction_takes_no_round_trip() -> None:
     recorder = RoundTripRecorder()
-    recorder.run(recorder.session.commit())
-    recorder.run(recorder.session.rollback())
+    recorder.run(commit(recorder.session))
+    recorder.run(rollback(recorder.session))
     assert recorder.sent == [] and recorder.core.take_output() == b""
 
 
 def test_send_only_rollback_takes_one_round_trip() -> None:
     recorder = RoundTripRecorder()
     assert recorder.producer.post(encode("r1"), None)
-    recorder.run(recorder.session.rollback())
+    recorder.run(rollback(recorder.session))
     assert recorder.sent == [["transfer", "transfer", "transfer"]]
     assert recorder.rig.broker.queue("out").depth == 0

@@ -9,6 +9,7 @@ from jmsish.client.browser import ClientBrowser
 from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
+from jmsish.client.receive import receive
 from jmsish.client.session import ClientSession
 from jmsish.client.vendors import VENDOR_TABLE
 from jmsish.codec.message.sections import delivery_count_of
@@ -95,7 +96,7 @@ class Rig:
         self.run(core.close())
 
     def receive(self, consumer: ClientConsumer) -> str | None:
-        delivery = self.run(consumer.receive(None, wait=False))
+        delivery = self.run(receive(consumer, None, wait=False))
         return None if delivery is None else decode(delivery)
 
 

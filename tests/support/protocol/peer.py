@@ -9,9 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from jmsish.client.commit import commit, rollback
 from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
+from jmsish.client.receive import receive
 from jmsish.client.session import ClientSession
 from jmsish.client.vendors import VENDOR_TABLE
 from jmsish.codec.states import ACCEPTED, AmqpError, Declared, TransactionalState
@@ -26,6 +28,9 @@ from jmsish.errors import OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from jmsish.options import ConnectionOptions
 from tests.support.protocol.frames import Frame, read
+
+SESSION_CALLS = {"commit": commit, "rollback": rollback, "recover": ClientSession.recover, "close": ClientSession.close}
+"""The procedures that take only a session, for a test to choose by name."""
 
 
 class Peer:
@@ -128,7 +133,7 @@ class Peer:
     def receive(self, consumer: ClientConsumer, count: int) -> list[bytes]:
         received = []
         for _ in range(count):
-            delivery = self.run(consumer.receive(None, wait=False))
+            delivery = self.run(receive(consumer, None, wait=False))
             assert delivery is not None, "nothing in the buffer"
             received.append(delivery.payload)
         self.pump()

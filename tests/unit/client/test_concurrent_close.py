@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from jmsish.client.browser import ClientBrowser
+from jmsish.client.commit import commit
 from jmsish.client.failover import FailoverPolicy
 from jmsish.client.operations import StepFuture
 from jmsish.codec.states import Accepted
@@ -169,7 +170,7 @@ def test_settle_while_consumer_closes(mode: AcknowledgeMode) -> None:
 
     def settling(env: SessionEnv) -> Steps:
         if mode is AcknowledgeMode.TRANSACTED:
-            yield from env.session.commit()
+            yield from commit(env.session)
         else:
             env.session.deliveries.acknowledge(None)
 

@@ -17,10 +17,13 @@ from typing import Any
 import pytest
 
 from jmsish.broker.emulation.broker import create_broker
+from jmsish.client.commit import commit, rollback
 from jmsish.client.consumer import ClientConsumer
+from jmsish.client.dispatch import next_for_listener
 from jmsish.client.errors import error_for_outcome
 from jmsish.client.operations import StepFuture
 from jmsish.client.producer import ClientProducer
+from jmsish.client.receive import receive
 from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
 from jmsish.client.subscriptions import Subscription
@@ -69,7 +72,7 @@ class History:
         expected = sequence.split()
         received: list[str] = []
         while not set(expected) <= {text.partition("*")[0] for text in received}:
-            delivery = self.rig.run(consumer.receive(None))
+            delivery = self.rig.run(receive(consumer, None))
             assert delivery is not None, f"expected {expected}, received {received}"
             received.append(decode(delivery))
         return received
@@ -144,7 +147,7 @@ def receiving_auto(rig: CuttingRig) -> History:
     received = history.receive(consumer, "m0 m1 m2 m3")
     rig.pump()
     # Redeliveries of messages whose acknowledgement was lost.
-    while (delivery := rig.run(consumer.receive(None, wait=False))) is not None:
+    while (delivery := rig.run(receive(consumer, None, wait=False))) is not None:
         received.append(decode(delivery))
         assert rig.cuts == 1 and "*" in received[-1]
     assert list(dict.fromkeys(bodies(received))) == ["m0", "m1", "m2", "m3"]
@@ -161,7 +164,7 @@ def receiving_client(rig: CuttingRig) -> History:
     received: list[str] = []
     while len(set(history.done)) < 4:
         tracker = session.deliveries
-        delivery = rig.run(consumer.receive(None))
+        delivery = rig.run(receive(consumer, None))
         assert delivery is not None
         received.append(decode(delivery))
         same_connection = session.deliveries is tracker and delivery.link.session is session.engine_session
@@ -185,14 +188,14 @@ def consume_and_produce(rig: CuttingRig) -> History:
     consumer, producer = rig.consumer(session, "q"), rig.producer(session, "p")
     rolled_back = 0
     while len({*history.done, *history.in_doubt}) < 3:
-        delivery = rig.run(consumer.receive(None))
+        delivery = rig.run(receive(consumer, None))
         assert delivery is not None
         text = decode(delivery).partition("*")[0]
         if text in history.in_doubt:  # Redelivered, so the commit did not take effect.
             history.in_doubt.remove(text)
         if not producer.post(encode(text), None):
             rig.run(producer.send(encode(text), None))
-        error = rig.outcome(session.commit())
+        error = rig.outcome(commit(session))
         if error is None:
             history.done.append(text)
         elif isinstance(error, TransactionInDoubtError):
@@ -213,11 +216,11 @@ def rolling_back(rig: CuttingRig) -> History:
     session = rig.session(AcknowledgeMode.TRANSACTED)
     consumer = rig.consumer(session)
     assert bodies(history.receive(consumer, "m0 m1"))[0] == "m0"
-    assert rig.outcome(session.rollback()) is None
-    assert rig.outcome(session.rollback()) is None
+    assert rig.outcome(rollback(session)) is None
+    assert rig.outcome(rollback(session)) is None
     received = bodies(history.receive(consumer, "m0 m1 m2"))
     assert list(dict.fromkeys(received)) == ["m0", "m1", "m2"]
-    assert rig.outcome(session.rollback()) is None
+    assert rig.outcome(rollback(session)) is None
     return history
 
 
@@ -243,7 +246,7 @@ def listening(rig: CuttingRig) -> History:
     received: list[str] = []
     for _ in range(20):
         rig.pump()
-        while (ready := session.next_for_listener()) is not None:
+        while (ready := next_for_listener(session)) is not None:
             received.append(decode(ready[1]))
             rig.pump()
             session.deliveries.listener_returned()
@@ -298,13 +301,13 @@ def request_and_reply(rig: CuttingRig) -> History:
     for number in range(3):
         history.send(producer, f"m{number}")
         if history.sends[f"m{number}"] == SENT and rig.core.temporary.current(first) == consumer.destination:
-            delivery = rig.run(consumer.receive(rig.core.now + 1))
+            delivery = rig.run(receive(consumer, rig.core.now + 1))
             if delivery is None:  # The message was lost with the old queue.
                 assert rig.cuts == 1
     assert producer.destination == consumer.destination == rig.core.temporary.current(first)
     for number in range(3):
         history.send(producer, f"last{number}")
-        delivery = rig.run(consumer.receive(rig.core.now + 1))
+        delivery = rig.run(receive(consumer, rig.core.now + 1))
         if delivery is not None:
             break
         assert rig.cuts == 1
@@ -336,7 +339,7 @@ def open_and_close(rig: CuttingRig) -> History:
         session = rig.session(mode)
         consumer, producer = rig.consumer(session), rig.producer(session)
         anonymous = rig.producer(session, None)
-        rig.run(consumer.receive(None, wait=False))
+        rig.run(receive(consumer, None, wait=False))
         rig.run(anonymous.close())
         rig.run(producer.close())
         rig.run(consumer.close())
@@ -352,7 +355,7 @@ def pulling(rig: CuttingRig) -> History:
     session = rig.session()
     consumer = rig.consumer(session, prefetch=0)
     received = []
-    while (delivery := rig.run(consumer.receive(None, wait=False))) is not None:
+    while (delivery := rig.run(receive(consumer, None, wait=False))) is not None:
         received.append(decode(delivery))
     assert list(dict.fromkeys(bodies(received))) == ["m0", "m1"]
     return history
@@ -429,7 +432,7 @@ def test_rabbitmq_worker_resumes_after_any_cut(wait: bool) -> None:
         fill_queue(rig, *texts)
         history, session = History(rig), rig.session(AcknowledgeMode.CLIENT)
         consumer, producer = rig.consumer(session), rig.producer(session, "p")
-        while (delivery := rig.run(consumer.receive(None, wait=wait))) is not None:
+        while (delivery := rig.run(receive(consumer, None, wait=wait))) is not None:
             text = decode(delivery).partition("*")[0]
             is_new = text not in history.sends
             history.send(producer, text)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from jmsish.client.commit import commit
 from jmsish.client.delegation import Delegation
 from jmsish.client.operations import StepFuture
 from jmsish.codec.states import ACCEPTED, AmqpError, Rejected, TransactionalState
@@ -25,7 +26,7 @@ class SlowPeer(Peer):
         for number in (1, 2):
             self.run(producer.send(message(number), None))
         self.take_log()
-        self.commit = self.core.delegate(self.core.track(self.transacted.commit()))
+        self.commit = self.core.delegate(self.core.track(commit(self.transacted)))
         self.wakeup, _ = next(self.commit)
 
     def _delivered(self, link, delivery):

@@ -7,6 +7,8 @@ import logging
 
 import pytest
 
+from jmsish.client.commit import commit
+from jmsish.client.receive import receive
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.cutting import CuttingRig
 from tests.support.client.rig import decode, encode
@@ -30,9 +32,9 @@ def test_memory_is_flat_over_a_thousand_reconnects() -> None:
             assert not rig.core.offline
             if number % 250 == 249:
                 rig.run(producer.send(encode("m"), None))
-                rig.run(transacted.commit())
-                assert decode(rig.run(consumer.receive(None))) == "m"
-                rig.run(transacted.commit())
+                rig.run(commit(transacted))
+                assert decode(rig.run(receive(consumer, None))) == "m"
+                rig.run(commit(transacted))
                 gc.collect()
                 alive.append(len(gc.get_objects()))
     finally:

@@ -8,7 +8,9 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit
 from jmsish.client.connection import ClientConnection
+from jmsish.client.receive import receive
 from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.rig import Rig, encode
@@ -55,10 +57,10 @@ def session_close(rig: Rig, core: ClientConnection) -> Any:
     return rig.session(core, AcknowledgeMode.AUTO).close()
 
 
-def commit(rig: Rig, core: ClientConnection) -> Any:
+def commit_with_work(rig: Rig, core: ClientConnection) -> Any:
     session = rig.session(core)
     rig.run(rig.producer(session).send(encode("m1"), None))
-    return session.commit()
+    return commit(session)
 
 
 def temporary_delete(rig: Rig, core: ClientConnection) -> Any:
@@ -66,12 +68,18 @@ def temporary_delete(rig: Rig, core: ClientConnection) -> Any:
 
 
 def drain(rig: Rig, core: ClientConnection) -> Any:
-    return rig.consumer(rig.session(core, AcknowledgeMode.AUTO)).receive(None, wait=False)
+    return receive(rig.consumer(rig.session(core, AcknowledgeMode.AUTO)), None, wait=False)
 
 
 WAITS = [
-    consumer_close, producer_close, producer_close_with_send_in_flight, session_close, commit, temporary_delete, drain
-]  # fmt: skip
+    consumer_close,
+    producer_close,
+    producer_close_with_send_in_flight,
+    session_close,
+    commit_with_work,
+    temporary_delete,
+    drain,
+]
 
 
 @pytest.mark.parametrize("wait", WAITS)
@@ -114,7 +122,7 @@ def test_interrupted_failure_handling_is_resumed(monkeypatch: pytest.MonkeyPatch
     rig = Rig()
     core = rig.connect()
     consumer = rig.consumer(rig.session(core, AcknowledgeMode.AUTO))
-    future = start_operation(consumer.receive(None))
+    future = start_operation(receive(consumer, None))
     monkeypatch.setattr(consumer.session.sends, "fail_waiters", lambda *args: (_ for _ in ()).throw(KeyboardInterrupt))
     monkeypatch.setattr(consumer, "waiter", None)
     with pytest.raises(KeyboardInterrupt):
@@ -138,11 +146,11 @@ def test_credit_is_restored_after_abandoned_drain() -> None:
     rig = Rig()
     core = rig.connect()
     consumer = rig.consumer(rig.session(core, AcknowledgeMode.AUTO))
-    steps = consumer.receive(None, wait=False)
+    steps = receive(consumer, None, wait=False)
     start_operation(steps)
     with pytest.raises(KeyboardInterrupt):
         steps.throw(KeyboardInterrupt())
-    waiting = start_operation(consumer.receive(None))
+    waiting = start_operation(receive(consumer, None))
     rig.pump()
     assert consumer.link is not None and consumer.link.credit > 0
     rig.send("m1")

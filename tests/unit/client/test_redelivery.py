@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit, rollback
 from jmsish.client.session import ClientSession
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.rig import Rig
@@ -32,10 +33,10 @@ def test_new_consumer_gets_prefetched_after_commit(policy: str) -> None:
     rig, session = session_with_messages(3, cancel_on_commit=policy)
     first = rig.consumer(session)
     assert take(rig, first, 1) == ["m1"]
-    rig.run(session.commit())
+    rig.run(commit(session))
     second = rig.consumer(session)
     assert take(rig, second, 3) == ["m2", "m3", None]
-    rig.run(session.commit())
+    rig.run(commit(session))
     assert rig.receive(first) is None and depth(rig) == 0
 
 
@@ -43,9 +44,9 @@ def test_rollback_keeps_order_and_counts_only_received() -> None:
     rig, session = session_with_messages(5)
     consumer = rig.consumer(session)
     assert take(rig, consumer, 2) == ["m1", "m2"]
-    rig.run(session.rollback())
+    rig.run(rollback(session))
     assert take(rig, consumer, 6) == ["m1*2", "m2*2", "m3", "m4", "m5", None]
-    rig.run(session.commit())
+    rig.run(commit(session))
     assert depth(rig) == 0
 
 
@@ -56,7 +57,7 @@ def test_rollback_with_consumer_close(closed: str) -> None:
     assert take(rig, consumer, 1) == ["m1"]
     if closed == "before":
         rig.run(consumer.close())
-    rig.run(session.rollback())
+    rig.run(rollback(session))
     if closed == "after":
         rig.run(consumer.close())
     reader = consumer if closed == "not" else rig.consumer(session)
@@ -90,7 +91,7 @@ def test_two_consumers_of_one_session_share_a_queue() -> None:
     first, second = rig.consumer(session), rig.consumer(session)
     rig.send("m1", "m2", "m3", "m4")
     assert [rig.receive(first), rig.receive(second), rig.receive(first)] == ["m1", "m2", "m3"]
-    rig.run(session.rollback())
+    rig.run(rollback(session))
     assert take(rig, second, 5) == ["m1*2", "m2*2", "m3*2", "m4", None]
 
 
@@ -139,5 +140,5 @@ def test_zero_prefetch_buffers_nothing() -> None:
     consumer = rig.consumer(session, prefetch=0)
     assert take(rig, consumer, 2) == ["m1", "m2"]
     assert rig.broker.queue("q").available == 1
-    rig.run(session.rollback())
+    rig.run(rollback(session))
     assert take(rig, consumer, 4) == ["m1*2", "m2*2", "m3", None]

@@ -6,6 +6,8 @@ from typing import Any
 
 import pytest
 
+from jmsish.client.commit import commit, rollback
+from jmsish.client.receive import receive
 from jmsish.client.session import ClientSession
 from jmsish.modes import AcknowledgeMode
 from tests.support.client.rig import Rig, encode
@@ -25,16 +27,16 @@ class StreamRig(Rig):
         core = self.connect(stream_threshold=1000)
         core.engine.incoming_window = 4
         self.bytes_received = 0
-        receive: Any = core.receive
+        receive_bytes: Any = core.receive
 
         def counted(data: bytes) -> None:
             self.bytes_received += len(data)
-            receive(data)
+            receive_bytes(data)
 
         core.receive = counted  # type: ignore[method-assign]
         self.reader: ClientSession = self.session(core, mode)
         self.consumer_ = self.consumer(self.reader)
-        self.delivery = self.run(self.consumer_.receive(None))
+        self.delivery = self.run(receive(self.consumer_, None))
         self.pump()
 
     def depth(self) -> tuple[int, int]:
@@ -74,14 +76,14 @@ def test_transacted_stream_can_be_read_to_the_end() -> None:
         size += len(chunk or b"")
         rig.pump()
     assert size == SIZE
-    rig.run(rig.reader.commit())
+    rig.run(commit(rig.reader))
     assert rig.depth() == (0, 1)
 
 
 def test_rollback_midway_redelivers() -> None:
     rig = StreamRig(AcknowledgeMode.TRANSACTED)
-    rig.run(rig.reader.rollback())
-    delivery = rig.run(rig.consumer_.receive(None))
+    rig.run(rollback(rig.reader))
+    delivery = rig.run(receive(rig.consumer_, None))
     reading = rig.reader.streamed_body
     assert reading is not None and reading.delivery is delivery is not rig.delivery
     assert delivery.context.delivery_count == 2
