@@ -9,6 +9,7 @@ import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
+from jmsish.client.requeue import drain_and_requeue
 from tests.interop.support import TIMEOUT, fill, on_brokers, slow
 from tests.support.delay_proxy import DelayProxy
 
@@ -47,7 +48,7 @@ class Reader:
         if self.way == "unread":
             self.acknowledge()
             self.receive(1)
-            self.driver.run(self.session._core.requeue([self.consumer._core], None))
+            self.driver.run(drain_and_requeue(self.session._core, [self.consumer._core], None))
             return False
         if self.way == "refused commit":
             self.target.send("refused")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from jmsish.client.redelivery import Requeue
+from jmsish.client.redelivery import RedeliveryStrategy
 from jmsish.client.vendor import Vendor
 from jmsish.codec import DecodeError
 from jmsish.codec.message.decoder import ReceivedMessage
@@ -82,7 +82,7 @@ class TransactionScope:
             )
 
 
-class PeekLock(Requeue):
+class PeekLock(RedeliveryStrategy):
     """Sends the outcomes that Service Bus expects, and reports an acknowledgement that comes too late."""
 
     converts_outcomes = has_locks = inspects_arrivals = True

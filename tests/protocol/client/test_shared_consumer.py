@@ -5,6 +5,7 @@ import pytest
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import StepFuture
 from jmsish.client.redelivery import with_delivery_count
+from jmsish.client.requeue import drain_and_requeue
 from jmsish.client.shared_consumer import Distributor, Redelivery
 from jmsish.codec.message import encode_message
 from jmsish.codec.states import RELEASED
@@ -43,7 +44,9 @@ class Rig:
         return self.peer.run(self.shared.receive(StepFuture()))
 
     def return_unread(self, *given_back):
-        self.peer.run(self.shared.make_unread(given_back, self.consumer.session.requeue([self.consumer], None)))
+        self.peer.run(
+            self.shared.make_unread(given_back, drain_and_requeue(self.consumer.session, [self.consumer], None))
+        )
 
     @property
     def credit(self):
