@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import OrderedDict
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.held import read_group
+from jmsish.client.held import HeldDeliveries, read_group
 from jmsish.engine.delivery import Delivery
 
 MAX_UNREAD = 32
@@ -26,14 +26,15 @@ _EAGER_CHECKS = 10
 class GroupReadAhead:
     """Fetches the messages that only one unit can take. The unit has the consumer to itself."""
 
-    def __init__(self, consumer: ClientConsumer) -> None:
+    def __init__(self, consumer: ClientConsumer, held: HeldDeliveries) -> None:
         self._consumer = consumer
+        self._held = held
         self._checks = 0
         self._groups: OrderedDict[str, None] = OrderedDict()  # the consumer's groups, least recently used first
 
     def on_grouped_message(self, group: str) -> None:
         """Record that Artemis has tied a group to this unit's consumer."""
-        self._consumer.declines = self._declines
+        self._held.decline_if(self._declines)
         self._groups.pop(group, None)
         self._groups[group] = None
         if len(self._groups) > _MAX_KNOWN_GROUPS:
@@ -43,7 +44,7 @@ class GroupReadAhead:
         """Ask for one more message, if the unit has groups and no credit, and has not read too far ahead."""
         consumer = self._consumer
         link, buffer = consumer.link, consumer.buffer
-        if consumer.declines is None or link is None or link.credit > 0 or not link.remote_attached:
+        if not self._groups or link is None or link.credit > 0 or not link.remote_attached:
             return
         if consumer.closing or consumer.drain.withholds_credit or len(buffer) >= MAX_UNREAD:
             return

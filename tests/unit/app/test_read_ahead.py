@@ -4,6 +4,7 @@ import pytest
 
 from jmsish.app import read_ahead
 from jmsish.app.read_ahead import GroupReadAhead
+from jmsish.client.held import HeldDeliveries
 from jmsish.codec.message import encode_message
 from jmsish.message.fields import AMQP_VALUE
 from jmsish.modes import AcknowledgeMode
@@ -16,7 +17,7 @@ class Rig:
     def __init__(self, **options):
         self.peer = Peer(**options)
         self.consumer = self.peer.consumer(self.peer.session(AcknowledgeMode.INDIVIDUAL), prefetch=0)
-        self.read_ahead = GroupReadAhead(self.consumer)
+        self.read_ahead = GroupReadAhead(self.consumer, HeldDeliveries(self.consumer, lambda: None))
         self.read_ahead.on_grouped_message("own")
 
     def enqueue(self, group, count=1, size=1):
@@ -34,7 +35,7 @@ class Rig:
 
 def test_unit_without_groups_asks_for_nothing():
     rig = Rig()
-    rig.consumer.declines = None
+    rig.read_ahead = GroupReadAhead(rig.consumer, rig.consumer.holder)
     assert rig.check(20) == 0
 
 
