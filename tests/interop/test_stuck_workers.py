@@ -47,11 +47,13 @@ def test_only_the_hanging_messages_are_dead_lettered(server, tmp_path, concurren
 GIL_SECONDS = 100  # above Artemis's default idle timeout of 60 s
 HOLDS_GIL = f"""
 import ctypes
+import time
 
 @worker.listener("in")
 def handle(message, context):
     if not os.path.exists("called"):
         pathlib.Path("called").touch()
+        time.sleep(2)  # the timers have then seen all of the broker's frames
         ctypes.PyDLL(None).sleep({GIL_SECONDS})  # keeps the GIL
         context.send("out", "first call")
     else:
