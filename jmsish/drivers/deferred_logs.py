@@ -3,13 +3,10 @@
 A filter on the library's loggers moves the records that are logged inside a driver to ``deferred``. After releasing its
 lock, the driver calls ``emit_deferred``, which passes them to the handlers in a short-lived thread. The driver's own
 thread would not do: a handler that sends a message may need that thread to read, write or reconnect.
-
-The filter inspects the call stack, so that taking a lock needs no bookkeeping.
 """
 
 from __future__ import annotations
 
-import inspect
 import logging
 import threading
 from collections import deque
@@ -19,6 +16,7 @@ from contextvars import Context, copy_context
 from jmsish._util.logging import LOGGERS
 from jmsish._util.process import at_exit, in_child
 from jmsish._util.time import monotonic
+from jmsish.drivers.reentry import IN_DRIVER, thread_states
 
 HANDLER_WAIT_SECONDS = 0.2
 """Seconds that drivers wait for the handlers. Records then usually appear before the call that caused them returns."""
@@ -27,10 +25,6 @@ MAX_DEFERRED = 10_000
 """Records kept while the handlers are blocked. Later ones are dropped and counted."""
 
 _EXIT_TIMEOUT = 2.0
-
-_CLIENT_DRIVER = "jmsish.drivers.client.threaded"
-_BROKER_DRIVER = "jmsish.drivers.server.driver"
-_UNDER_BROKER_LOCK = ("_run", "_serve")
 
 _UNCHANGING = (str, bytes, int, float, type(None), BaseException)
 
@@ -83,15 +77,25 @@ def emit_deferred() -> None:
         try:
             thread.start()
         except RuntimeError:  # the system is out of threads, or the interpreter is exiting
-            _emitter.run()
+            _emit_in_this_thread()
             return
         thread.join(HANDLER_WAIT_SECONDS)
     if _emitter.thread_id not in (0, threading.get_ident()):
         _emitter.finished.wait(max(_emitter.wait_ends_at - monotonic(), 0.0))
 
 
+def _emit_in_this_thread() -> None:
+    thread = thread_states().current
+    duty = thread.duty
+    try:
+        thread.duty = None  # or the filter would defer each record again
+        _emitter.run()
+    finally:
+        thread.duty = duty
+
+
 def _defer_inside_driver(record: logging.LogRecord) -> bool:
-    if not _is_inside_driver():
+    if thread_states().current.duty is not IN_DRIVER:
         return True
     if len(deferred) >= MAX_DEFERRED:
         _emitter.dropped += 1
@@ -100,17 +104,6 @@ def _defer_inside_driver(record: logging.LogRecord) -> bool:
         with suppress(Exception):  # the handler reports formatting errors
             record.msg, record.args = record.getMessage(), ()  # only the lock's holder may read the arguments
     deferred.append((record, copy_context()))
-    return False
-
-
-def _is_inside_driver() -> bool:
-    # The locks have no owner to ask: recording one would cost time for each message, and a signal could interrupt it.
-    frame = inspect.currentframe()  # noqa: TID251
-    while frame is not None and frame.f_code is not _Emitter.run.__code__:
-        module = frame.f_globals.get("__name__")
-        if module == _CLIENT_DRIVER or (module == _BROKER_DRIVER and frame.f_code.co_name in _UNDER_BROKER_LOCK):
-            return True
-        frame = frame.f_back
     return False
 
 

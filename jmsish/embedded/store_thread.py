@@ -15,6 +15,7 @@ from jmsish._util.time import monotonic
 from jmsish.broker.persistence.journal import Batch
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.store_records import Changes, StoredState, StoreError
+from jmsish.drivers.reentry import SERVING_BROKER, thread_states
 from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.threads import Mailbox
 from jmsish.drivers.waiting import await_result, join_thread
@@ -188,6 +189,7 @@ class StoreDriver(BrokerDriver):
         self._store.lock.close()
 
     def _run_store(self) -> None:
+        thread_states().current.duty = SERVING_BROKER
         try:
             try:
                 if self._may_write.get():

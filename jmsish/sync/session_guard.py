@@ -8,6 +8,7 @@ from contextlib import suppress
 from os import getpid
 from typing import Any
 
+from jmsish.drivers.reentry import hand_over, must_not_wait
 from jmsish.drivers.waiting import acquire_lock
 from jmsish.errors import ConcurrencyError
 
@@ -58,6 +59,10 @@ class SessionGuard:
         return False
 
     @property
+    def is_held(self) -> bool:
+        return bool(self._owner)
+
+    @property
     def is_held_by_other(self) -> bool:
         """Whether another thread is using the session."""
         return self._owner not in (0, threading.get_ident()) and self._pid == getpid()
@@ -83,9 +88,23 @@ class SessionGuard:
         return threading.current_thread()
 
     def call_when_free(self, function: Callable[[], None]) -> None:
-        """Call a function under the guard: now if the caller may enter, and otherwise when the other call ends."""
+        """Call a function under the guard: now if the caller may enter, and otherwise when the other call ends.
+
+        If the caller must not wait, the function runs when the current call ends, or else in a new thread.
+        """
         self._pending.append(function)
-        self._call_pending()
+        if must_not_wait():
+            hand_over(self._call_pending_if_free, "jmsish rollback")
+        else:
+            self._call_pending()
+
+    def _call_pending_if_free(self) -> None:
+        # With `polling`, the application's next call waits for this thread, of which it knows nothing.
+        if self.wait(0, polling=True):
+            try:
+                self._call_pending()
+            finally:
+                self.leave()
 
     def _call_pending(self) -> None:
         with suppress(ConcurrencyError), self:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from jmsish._util.real_time_deadline import RealTimeDeadline
 from jmsish._util.time import monotonic
 from jmsish.drivers.interfaces import ClientCore, SteppedClock
+from jmsish.drivers.reentry import thread_states
 from jmsish.errors import ConnectionLostError, JMSError
 
 #: Buffered output is written once it reaches this size. A write costs about 5 µs, which is then shared by about 60
@@ -57,6 +58,7 @@ class BaseDriver(ABC):
 
     def __init__(self, core: ClientCore) -> None:
         self.core = core
+        self.threads = thread_states()
         self.time: Callable[[], float] = monotonic
         self._stepped: SteppedClock | None = None
         self._clock_start = 0.0

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from jmsish.drivers.reentry import in_driver
 from jmsish.drivers.threads import Mailbox, log_exception, start_daemon
 from jmsish.drivers.waiting import wait_interruptibly
 
@@ -85,11 +86,15 @@ class CallbackThread:
     def _run(self) -> None:
         while True:
             self._run_batch(self._calls.get())
-            if self._is_ending:
-                with self._lock:
-                    if self._calls.empty():
-                        self._thread = None
-                        return
+            if self._is_ending and self._exit_if_idle():
+                return
+
+    @in_driver
+    def _exit_if_idle(self) -> bool:
+        with self._lock:
+            if self._calls.empty():
+                self._thread = None
+            return self._thread is None
 
     def _run_batch(self, batch: list[Call] | threading.Event) -> None:
         if isinstance(batch, threading.Event):

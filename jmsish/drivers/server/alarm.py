@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Callable
 
 from jmsish._util.time import monotonic
+from jmsish.drivers.reentry import SERVING_BROKER, thread_states
 from jmsish.drivers.threads import log_exception, start_daemon
 
 _log = logging.getLogger("jmsish.drivers")
@@ -96,6 +97,7 @@ class Alarm:
             thread.join(timeout)
 
     def _run(self) -> None:
+        thread_states().current.duty = SERVING_BROKER
         try:
             self._loop()
         except BaseException as error:

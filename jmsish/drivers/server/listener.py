@@ -21,6 +21,7 @@ from itertools import count
 
 from jmsish._util.time import monotonic
 from jmsish.drivers.forks import brokers
+from jmsish.drivers.reentry import SERVING_BROKER, thread_states
 from jmsish.drivers.server.accept import PendingConnections, PrioritySelector, Selectable
 from jmsish.drivers.server.connection import CHUNK_SIZE, HANDSHAKE_TIMEOUT, STALL_TIMEOUT, SocketOutlet
 from jmsish.drivers.server.driver import BrokerDriver
@@ -394,6 +395,7 @@ class SocketReactor:
 
     def _run(self) -> None:
         self._ident = threading.get_ident()
+        thread_states().current.duty = SERVING_BROKER
         try:
             self._loop()
         except BaseException as error:
