@@ -25,4 +25,4 @@ def test_only_the_largest_send_is_blamed_and_only_if_it_is_large(sizes, conditio
     peer.engine.close(AmqpError(condition, "Could not process AMQP commands"))
     peer.pump()
     assert peer.core.failure is not None
-    assert [session.has_oversized_send for session in sessions] == blamed
+    assert [session.sends.has_oversized_send for session in sessions] == blamed

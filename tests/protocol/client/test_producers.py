@@ -123,7 +123,7 @@ def test_refused_attach_raises_invalid_destination(reason: AmqpError | None, err
     session = peer.auto_session()
     with pytest.raises(error):
         peer.producer_for(session, Queue("nowhere"))
-    assert session.producers == []
+    assert session.sends.producers == []
 
 
 def test_anonymous_producer_caches_links_without_a_relay() -> None:

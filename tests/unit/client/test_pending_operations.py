@@ -123,7 +123,7 @@ def test_interrupted_failure_handling_is_resumed(monkeypatch: pytest.MonkeyPatch
     core = rig.connect()
     consumer = rig.consumer(rig.session(core, AcknowledgeMode.AUTO))
     future = start_operation(receive(consumer, None))
-    monkeypatch.setattr(consumer.session.sends, "fail_waiters", lambda *args: (_ for _ in ()).throw(KeyboardInterrupt))
+    monkeypatch.setattr(consumer.session.sends, "fail_all", lambda *args: (_ for _ in ()).throw(KeyboardInterrupt))
     monkeypatch.setattr(consumer, "waiter", None)
     with pytest.raises(KeyboardInterrupt):
         core.fail(ConnectionLostError("first"))

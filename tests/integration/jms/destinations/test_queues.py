@@ -137,6 +137,6 @@ async def test_unencodable_name_leaves_session_usable(api: Api, name: str) -> No
     ):
         with pytest.raises((jmsish.JMSError, ValueError)):
             await create()
-    assert env.session._core.producers == [] and not env.session._core.consumers
+    assert env.session._core.sends.producers == [] and not env.session._core.consumers
     await env.send("m1")
     await expect(await env.consumer(), "m1")

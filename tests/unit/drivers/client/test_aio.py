@@ -220,7 +220,7 @@ def test_cancelled_create_leaks_no_session_or_producer(url: str) -> None:
             await session.create_producer(queue)
             core, engine = session._core, connection._core.engine
             assert len(connection._core.sessions) == 1 and len(engine.sessions) == 1
-            assert len(core.producers) == 1 and len(core.engine_session.links) == 1
+            assert len(core.sends.producers) == 1 and len(core.engine_session.links) == 1
 
     run_scenario(scenario())
 
