@@ -70,14 +70,14 @@ class BaseConnection:
     @property
     def exception_listener(self) -> ExceptionListener | None:
         """A function that receives errors that no call can raise, such as a lost connection; or None."""
-        return self._core.exception_listener
+        return self._core.notifier.exception_listener
 
     @exception_listener.setter
     def exception_listener(self, listener: ExceptionListener | None) -> None:
         self._check_listener(listener)
         if self._core.closed:
             raise IllegalStateError("the connection is closed")
-        self._core.exception_listener = listener
+        self._core.notifier.exception_listener = listener
 
     @property
     def event_listener(self) -> EventListener | None:
@@ -85,14 +85,14 @@ class BaseConnection:
 
         It runs in the same thread or task as the exception listener. A final failure goes to the exception listener.
         """
-        return self._core.event_listener
+        return self._core.notifier.event_listener
 
     @event_listener.setter
     def event_listener(self, listener: EventListener | None) -> None:
         self._check_listener(listener)
         if self._core.closed:
             raise IllegalStateError("the connection is closed")
-        self._core.event_listener = listener
+        self._core.notifier.event_listener = listener
 
     @property
     def is_started(self) -> bool:

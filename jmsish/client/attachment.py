@@ -186,9 +186,9 @@ class LinkAttachment:
         consumer.wake_receiver()
         if consumer.attached.done():
             consumer.attached = StepFuture()
-            connection.emit(LinkReattached(consumer.destination))
+            connection.notifier.emit(LinkReattached(consumer.destination))
         if prefetched and not consumer.browsing:
-            connection.emit(DeliveriesLost((consumer.destination,), prefetched, 0))
+            connection.notifier.emit(DeliveriesLost((consumer.destination,), prefetched, 0))
         consumer.attach_link()
 
     def suspend(self) -> None:
@@ -198,7 +198,7 @@ class LinkAttachment:
         if link is None or not link.attached:
             return
         if consumer.buffer:
-            consumer.session.connection.emit(DeliveriesLost((consumer.destination,), len(consumer.buffer), 0))
+            consumer.session.connection.notifier.emit(DeliveriesLost((consumer.destination,), len(consumer.buffer), 0))
         for delivery in consumer.take_unread():
             consumer.session.deliveries.send_outcome(delivery, RELEASED)
         self._replace_link(link, closed=self._probe is not None or not consumer.is_durable)

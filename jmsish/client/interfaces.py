@@ -14,6 +14,12 @@ from jmsish.options import ConnectionOptions
 from jmsish.profiles import Profile
 
 
+class Reporter(Protocol):
+    """The part of `Notifier` that needs no connection."""
+
+    def report(self, error: JMSError) -> None: ...
+
+
 class ConnectionContext(Protocol):
     """Connection state and services, without access to sessions. `ClientConnection` documents the members.
 
@@ -35,6 +41,9 @@ class ConnectionContext(Protocol):
     calls: CallbackQueue
 
     @property
+    def notifier(self) -> Reporter: ...
+
+    @property
     def vendor(self) -> Traits: ...
 
     @property
@@ -44,8 +53,6 @@ class ConnectionContext(Protocol):
     def has_failed_to_reconnect(self) -> bool: ...
 
     def check(self) -> None: ...
-
-    def report(self, error: JMSError) -> None: ...
 
     def interpret_refusal(self, delivery: Delivery, outcome: object) -> object: ...
 

@@ -140,7 +140,7 @@ class _RouteProbe(Probe):
             consumer.check_delivery = partial(_check_selector, consumer, selector)
         if session.controller is not None:
             text = "transactions cover %s only if the router has an auto-link from it to the coordinator's broker"
-            session.connection.warn_once(text, consumer.destination)
+            session.connection.notifier.warn_once(text, consumer.destination)
 
 
 def _check_selector(consumer: ClientConsumer, selector: Selector, delivery: Delivery) -> bool:
@@ -154,5 +154,5 @@ def _check_selector(consumer: ClientConsumer, selector: Selector, delivery: Deli
     delivery.link.detach(closed=True)
     consumer.fail(error)
     if consumer.listening:
-        consumer.session.connection.report(error)
+        consumer.session.connection.notifier.report(error)
     return False

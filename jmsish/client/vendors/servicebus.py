@@ -104,7 +104,7 @@ class PeekLock(RedeliveryStrategy):
                 f"a message on {self.consumer.destination} was acknowledged after its lock expired and may be "
                 "redelivered: increase the lock duration or reduce the prefetch"
             )
-            connection.report(JMSError(text, scope="delivery"))
+            connection.notifier.report(JMSError(text, scope="delivery"))
         return convert_outcome(outcome)
 
 

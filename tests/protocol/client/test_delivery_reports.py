@@ -46,7 +46,7 @@ def test_an_ignored_delay_is_logged_once(caplog, sent, due, warnings):
 
 def test_a_malformed_header_does_not_end_a_connection_with_local_priority():
     peer = Peer(local_priority=True)
-    peer.core.exception_listener = print
+    peer.core.notifier.exception_listener = print
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
     peer.messages = [message(1), encode_described(0x70, encode([True, "high"])) + message(2), message(3)]
     peer.pump()
@@ -64,7 +64,7 @@ def take_back_all(peer, settled=False):
 @pytest.mark.parametrize("recover", [False, True])
 def test_a_received_message_that_rabbitmq_takes_back_is_reported_and_settled(recover):
     peer = Peer(profile="rabbitmq")
-    peer.core.exception_listener = print
+    peer.core.notifier.exception_listener = print
     session = peer.session(AcknowledgeMode.CLIENT)
     consumer = peer.consumer(session)
     peer.enqueue(2)
@@ -84,7 +84,7 @@ def test_a_received_message_that_rabbitmq_takes_back_is_reported_and_settled(rec
 @pytest.mark.parametrize(("settled", "expected"), [(False, ["released 0-1"]), (True, [])])
 def test_unread_messages_that_are_taken_back_never_reach_the_application(settled, expected):
     peer = Peer()
-    peer.core.exception_listener = print
+    peer.core.notifier.exception_listener = print
     consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT), prefetch=2)
     peer.enqueue(3)
     peer.take_log()

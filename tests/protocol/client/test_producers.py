@@ -185,7 +185,7 @@ def test_not_found_rejection_is_an_invalid_destination() -> None:
 def test_unawaited_failure_reaches_the_exception_listener() -> None:
     peer = ProducerPeer()
     errors: list[Any] = []
-    peer.core.exception_listener = errors.append
+    peer.core.notifier.exception_listener = errors.append
     producer = peer.producer_for(peer.auto_session(), Queue("q"))
     peer.send_outcome = None
     assert all(producer.post(message(number), None) for number in range(3))
@@ -195,7 +195,7 @@ def test_unawaited_failure_reaches_the_exception_listener() -> None:
     delivery.link.session.disposition(delivery, RELEASED, True)
     peer.pump()
     ((function, (error,)),) = peer.core.calls
-    assert function == peer.core.exception_listener and "released" in str(error)
+    assert function == peer.core.notifier.exception_listener and "released" in str(error)
 
 
 def test_transacted_send_is_unsettled_and_carries_the_id() -> None:

@@ -42,7 +42,7 @@ def events() -> list[Any]:
 
 def peer_with(events: list[Any], **options: Any) -> Peer:
     peer = Peer(**{"reattach_idle_links": True, **options})
-    peer.core.event_listener = events.append
+    peer.core.notifier.event_listener = events.append
     return peer
 
 

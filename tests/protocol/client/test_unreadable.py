@@ -24,7 +24,7 @@ UNREADABLE = [
 def test_unreadable_message_is_returned_and_reported(data: bytes) -> None:
     peer = Peer()
     errors: list[object] = []
-    peer.core.exception_listener = errors.append
+    peer.core.notifier.exception_listener = errors.append
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
     peer.messages = [data, message(2)]
     peer.take_log()
@@ -33,7 +33,7 @@ def test_unreadable_message_is_returned_and_reported(data: bytes) -> None:
     disposition = next(frame for frame in peer.frames if frame.name == "disposition")
     assert str(disposition.fields["state"]).count("True") == 2, "expected delivery-failed and undeliverable-here"
     ((function, (error,)),) = peer.core.calls
-    assert function == peer.core.exception_listener and "cannot be read" in str(error)
+    assert function == peer.core.notifier.exception_listener and "cannot be read" in str(error)
 
 
 @pytest.mark.parametrize("data", [*UNREADABLE, LATIN_1_ID], ids=bytes.hex)

@@ -64,8 +64,8 @@ class CuttingRig:
         self._wait: tuple[Future[Any], float | None] | None = None
         target = parse_url("failover:(vm://rig)", **options)
         self.core = self._create_connection(target)
-        self.core.event_listener = self.events.append
-        self.core.exception_listener = self.errors.append
+        self.core.notifier.event_listener = self.events.append
+        self.core.notifier.exception_listener = self.errors.append
         self.core.start_failover(send_open=True)
         self.pump()
         self.run(self.core.open())

@@ -80,7 +80,7 @@ def test_input_behind_the_last_outcome_still_prevents_the_commit(peer):
 
 
 def test_error_that_the_delegated_step_raises_does_not_reach_the_listener(peer):
-    peer.core.exception_listener = print
+    peer.core.notifier.exception_listener = print
     peer.answer_sends(ACCEPTED, ACCEPTED)
     peer.engine.close(AmqpError("amqp:connection:forced", "bye"))
     assert "commit" not in peer.take_log()

@@ -51,7 +51,7 @@ def test_second_disposition_is_ignored(settled: bool, second: str) -> None:
     rig = RewritingRig(lambda frame: disposition(frame, False, "accepted") + disposition(frame, settled, second))
     reported: list[JMSError] = []
     core = rig.connect()
-    core.report = reported.append
+    core.notifier.report = reported.append
     session = rig.session(core, AcknowledgeMode.AUTO)
     producer = rig.producer(session)
     for number in range(3):

@@ -19,7 +19,7 @@ def test_memory_is_flat_over_a_thousand_reconnects() -> None:
     logging.disable(logging.CRITICAL)  # Captured log records would look like a leak.
     try:
         rig = CuttingRig()
-        rig.core.event_listener = None
+        rig.core.notifier.event_listener = None
         temporary = rig.run(rig.core.temporary.create(topic=False))
         replies = rig.consumer(rig.session(), temporary)
         transacted = rig.session(AcknowledgeMode.TRANSACTED)

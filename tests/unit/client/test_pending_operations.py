@@ -97,7 +97,7 @@ def test_session_end_ends_every_wait(wait: Callable[[Rig, ClientConnection], Any
     core = rig.connect()
     future = start_operation(wait(rig, core))
     (session,) = core.sessions
-    core._on_ended(session.engine_session, None)
+    session.on_ended(None)
     finish(future)
 
 

@@ -155,7 +155,7 @@ def test_loss_during_detach_completes_close(proxy: MutableProxy) -> None:
     proxy.mute()
     closes = [in_thread(consumer.close), in_thread(producer.close)]
     driver = connection._driver
-    while len(connection._core.waiting_calls) < 2:
+    while len(connection._core.notifier.waiting_calls) < 2:
         driver.call(lambda: None)
     cut(connection)
     assert [close.result(TIMEOUT) for close in closes] == [None, None]
