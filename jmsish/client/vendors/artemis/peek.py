@@ -49,7 +49,7 @@ class _Peek(ClientConsumer):
         yield self.attached, deadlines()
         if (link := self.link) is None:
             return None
-        self.drain.precedes_requeue = True  # This discards a body that would be streamed.
+        self.drain.announce_requeue()  # This discards a body that would be streamed.
         yield from self.drain.wait(self.drain.start(link, credit=1), deadlines())
         return [each.payload for each in self.buffer] if self.link is link else None
 
