@@ -3,6 +3,7 @@
 A subclass provides the fixtures `site` and `app`.
 """
 
+import asyncio
 import json
 import socket
 import subprocess
@@ -11,13 +12,16 @@ import threading
 import time
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from typing import Annotated
 from urllib.parse import urlsplit
 
+import pydantic
 import pytest
 
 import jmsish
-from tests.support.app import TIMEOUT, take, take_bodies, wait_for
+from tests.support.app import TIMEOUT, blocking_api, take, take_bodies, wait_for
 from tests.support.relay import UP, Relay
+from tests.support.worker_time import WorkerTime
 
 
 def wait_until_heard(worker):
@@ -178,6 +182,91 @@ class BlameScenarios:
             site.relay.cut()
             wait_for(lambda: worker.health.dead_lettered)
         assert attempts == [1, 2, 3, 4, 5]
+
+    @pytest.mark.parametrize("message_id", [None, "ID:reused"])
+    def test_message_inherits_nothing_from_an_equal_one_that_was_dead_lettered(self, site, app, message_id):
+        worker, attempts = app.Worker(site.relay_url), []
+
+        @site.listen(worker, max_attempts=2)
+        def handle(message, context):
+            attempts.append(context.attempt)
+            if len(attempts) <= 2:
+                raise KeyError
+            if len(attempts) == 3:
+                site.cut_and_wait(worker)
+
+        with worker, jmsish.connect(site.url) as connection:
+            producer = connection.create_session().create_producer(site.source)
+            producer.disable_message_id = message_id is None
+            producer.disable_message_timestamp = True
+            producer.send("refresh", message_id=message_id)
+            wait_for(lambda: worker.health.dead_lettered)
+            wait_until_heard(worker)
+            producer.send("refresh", message_id=message_id)
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
+        assert attempts == [1, 2, 1, 1]
+
+    @pytest.mark.slow
+    @pytest.mark.parametrize("retry_after", [10, 4])
+    def test_newer_messages_do_not_starve_a_paused_one(self, site, app, retry_after):
+        """The dependency allows one call in ten seconds. It asks for that wait, or for a shorter one."""
+        worker, limiter, allowed_at = app.Worker(site.url), threading.Lock(), [0]
+        clock = WorkerTime(worker)
+
+        @site.listen(worker, concurrency=3, max_pause=150)
+        def handle(message):
+            with limiter:
+                if clock.now() < allowed_at[-1]:
+                    raise jmsish.DependencyDown(retry_after=retry_after)
+                allowed_at.append(clock.now() + 10)
+
+        site.send(*map(str, range(30)))
+        with worker:
+            while len(allowed_at) < 20 and not worker.health.dead_lettered:
+                wait_for(lambda: clock.read_idle() and worker.health.listeners[0].in_flight == 3)
+                clock.jump_to(clock.wait_until_idle().until)
+        assert worker.health.dead_lettered == 0
+
+    @pytest.mark.slow
+    @pytest.mark.parametrize("options", [{}, {"list_size": 2, "list_wait": TIMEOUT}], ids=["single", "list"])
+    def test_validator_pauses_with_dependency_down_but_not_with_pause_on(self, site, app, options):
+        worker, errors = app.Worker(site.url), [jmsish.DependencyDown() for _ in range(3)]
+
+        def look_up(number):
+            if errors:
+                raise errors.pop()
+            return {1: "lamp"}[number]
+
+        def handle(body):
+            pass
+
+        article = Annotated[int, pydantic.AfterValidator(look_up)]
+        handle.__annotations__["body"] = list[article] if options else article
+        site.listen(worker, pause_on=KeyError, **options)(handle)
+        site.send("1", "2")
+        with worker:
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
+        assert take_bodies(site.url, site.dead) == ["2"]
+
+    @pytest.mark.slow
+    @pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
+    def test_time_limit_after_a_failed_task_group_is_a_failed_attempt(self, site):
+        async def fail():
+            raise KeyError
+
+        async def handle(message):
+            with suppress(Exception):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fail())
+            await asyncio.Event().wait()
+
+        site.send("1")
+        with blocking_api("aio") as app:
+            worker = app.Worker(site.url)
+            site.listen(worker, time_limit=0.05, max_attempts=2)(handle)
+            with worker:
+                wait_for(lambda: worker.health.dead_lettered or worker._supervisor.has_failed)
+        assert worker.health.failures == 2
 
     @pytest.mark.slow
     @pytest.mark.parametrize("options", [{"concurrency": 4}, {"prefetch": 20}], ids=["concurrent", "prefetch"])
