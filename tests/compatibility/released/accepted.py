@@ -10,6 +10,8 @@ def _tests(file, *names):
     return tuple(f"tests/{file}::{name}" for name in names)
 
 
+_UNTYPED_RECORD = "test_record_of_an_earlier_release_is_honoured_and_only_the_new_key_is_written"
+
 ACCEPTED = (
     # Additions
     Difference(
@@ -123,6 +125,19 @@ ACCEPTED = (
         for release in ("1261658", "522405d")
     ),
     # Corrections
+    *(
+        Difference(
+            "A listener with a type ignores a custom inbox key that was recorded without one: it may be another's.",
+            release,
+            error,
+            _tests(f"integration/contrib/{file}", test),
+        )
+        for release in ("c9e7ebd", "6a2b755", "7f1990c", "d6867f7", "1261658", "522405d", "00a01cd", "4dcacfa")
+        for file, test, error in (
+            ("test_sqlalchemy.py", f"TestInbox::{_UNTYPED_RECORD}", "assert 0 == 1"),
+            ("test_django.py", "test_cases_pass_under_pytest_django", rf"(?s){_UNTYPED_RECORD}.*\b1 failed"),
+        )
+    ),
     Difference(
         "The window of a move grows with its confirmed sends, so that a failing run returns fewer messages.",
         "522405d",
