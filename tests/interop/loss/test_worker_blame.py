@@ -373,6 +373,17 @@ def test_order_after_a_smaller_prefetch_needs_strict_order_dispatch(server, queu
     assert (received == bodies) == (server.name == "classic")
 
 
+@on_brokers("classic")
+def test_strict_order_dispatch_applies_only_to_the_last_consumer(server, connection, queue):
+    fill(server.url, queue, list("0123"))
+    connection.create_session().create_consumer(queue, prefetch=0)
+    for count in (4, 2):
+        with jmsish.connect(server.url) as other:
+            consumer = other.create_session(transacted=True).create_consumer(queue, prefetch=0)
+            assert all(consumer.receive(TIMEOUT) for _ in range(count))
+    assert drain_queue(server.url, queue, 4) == list("2301")
+
+
 @on_brokers("classic-defaults")
 @pytest.mark.parametrize("prefetch", [0, 1])
 def test_receive_no_wait_reads_a_whole_durable_backlog(server, prefetch):
