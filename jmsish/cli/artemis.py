@@ -1,14 +1,14 @@
-"""Asks Artemis whether a message would reach a queue under its fully qualified name, ``ADDRESS::QUEUE``.
+"""Asks Artemis about a command's target, because it accepts and discards a send that it cannot route.
 
-Artemis accepts such a send and discards the message if the routing type, the address or the queue's filter does not
-fit. If the queue is missing, it creates one that nobody reads. It also discards a send to the plain name of a queue
-whose address has another name.
+`jmsish.client.vendors.artemis.routes` decides whether a target leads to a queue. A queue's filter can still refuse a
+single message, and a send to a missing ``ADDRESS::QUEUE`` creates a queue that nobody reads.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -20,6 +20,7 @@ from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
+from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, check_route
 from jmsish.options import ConnectionTarget
 from jmsish.sync.connection import _connect
 
@@ -44,12 +45,9 @@ class ArtemisManagement:
     def queues_of(self, address: str) -> list[ArtemisQueue]:
         return self._ask(lambda admin: admin.list_queues("address", address))
 
-    def find_unreachable(self, target: jmsish.Destination) -> ArtemisQueue | None:
-        return self._ask(lambda admin: admin.find_unreachable(target))
-
-    def is_bound(self, queue: ArtemisQueue, address: str) -> bool:
-        """Return whether an existing address routes to the queue, whose own address may be a wildcard."""
-        return address == queue.address or queue.name in self._request(f"address.{address}", "getQueueNames")
+    def check_route(self, target: jmsish.Destination) -> Verdict:
+        core = self._connection._core
+        return self._connection._driver.run(Deadline(core, RESPONSE_SECONDS).bound(check_route(core, target)))
 
     def will_select(self, queue: ArtemisQueue, message: jmsish.Message, source: jmsish.Queue) -> bool:
         """Return whether the queue's filter is sure to match a copy of a message that is being received from source.
@@ -82,30 +80,34 @@ class ArtemisManagement:
             raise NoAnswerError(str(error)) from error
 
 
-class PlainNameGuard:
-    """Checks the targets of a connection to ``broker``. They need no management, so all pass if there is no answer."""
+class RouteGuard:
+    """Checks the targets of a connection to ``broker``. They need no management, so all pass if there is no answer.
 
-    def __init__(self, connection: jmsish.Connection, broker: ConnectionTarget) -> None:
+    ``argument`` is the name of the target in the command's help.
+    """
+
+    def __init__(self, connection: jmsish.Connection, broker: ConnectionTarget, argument: str = "TO") -> None:
         self._failover = connection._core.failover
         self._broker = broker
+        self._argument = argument
         self._can_ask = connection.metadata.profile.name == "artemis"
 
-    def check(self, target: jmsish.Destination) -> None:
-        """Raise `CommandError` if Artemis would discard the messages for a target to which a producer has attached."""
-        if not self._can_ask or target.is_topic or "::" in target.name:
-            return
-        broker = self._broker if self._failover is None else self._failover.current
-        try:
-            # Asking takes a session, and Artemis closes a connection that exceeds its user's limit on those.
-            with _connect(replace(broker, client_id=None), None, start=True) as connection:
-                queue = ArtemisManagement(connection).find_unreachable(target)
-        except (NoAnswerError, jmsish.JMSError):
-            # Each further question could wait for another timeout.
-            self._can_ask = False
-            return
-        if queue is not None:
-            qualified = (jmsish.Topic if queue.is_multicast else jmsish.Queue)(f"{queue.address}::{queue.name}")
+    def check(self, target: jmsish.Destination, management: ArtemisManagement | None = None) -> None:
+        """Raise `CommandError` if Artemis would discard the messages. Pass ``management`` if it has answered before."""
+        _, reason, alternative = self._ask_apart(target) if management is None else management.check_route(target)
+        if reason is not None:
+            cure = "another queue" if alternative is None else repr(str(alternative))
             raise CommandError(
-                f"Artemis would discard a message for {target}, because that queue has the address {queue.address!r}; "
-                f"give {str(qualified)!r} as TO"
+                f"Artemis would discard a message for {target}, because {reason}; give {cure} as {self._argument}"
             )
+
+    def _ask_apart(self, target: jmsish.Destination) -> Verdict:
+        """Ask on a further connection, because Artemis closes one that exceeds its user's limit on sessions."""
+        verdict = UNKNOWN
+        if self._can_ask and (not target.is_topic or "::" in target.name):
+            broker = self._broker if self._failover is None else self._failover.current
+            with suppress(jmsish.JMSError), _connect(replace(broker, client_id=None), None, start=True) as connection:
+                verdict = ArtemisManagement(connection).check_route(target)
+            # Each further question could wait for another timeout.
+            self._can_ask = verdict.is_known
+        return verdict

@@ -7,7 +7,6 @@ import pytest
 import jmsish
 from jmsish.cli.artemis import ArtemisManagement
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
-from tests.interop.brokers import Artemis
 from tests.interop.support import TIMEOUT, drain_queue, on_brokers, slow, wait_until
 from tests.support.app import blocking_api
 from tests.support.cli.subscriptions import unique
@@ -136,42 +135,9 @@ class TestWithManagement:
         send_without_address(server.url, name)
         assert run_listener(server.url, name) == REQUEUED
 
-
-class RestrictedArtemis(Artemis):
-    """The user `worker` may do everything but manage, and the user `single` may have only one session."""
-
-    def configure(self):
-        super().configure()
-        etc = self.folder / "instance/etc"
-        with (etc / "artemis-users.properties").open("a") as file:
-            file.write("\nworker = worker\nsingle = single\n")
-        roles = etc / "artemis-roles.properties"
-        roles.write_text(roles.read_text().replace("amq = admin", "amq = admin,single\nworker = worker"))
-        limit = '<resource-limit-setting match="single"><max-connections>1</max-connections></resource-limit-setting>'
-        config = (etc / "broker.xml").read_text().replace('roles="amq"', 'roles="amq,worker"')
-        config = config.replace('"manage" roles="amq,worker"', '"manage" roles="amq"')
-        config = config.replace("</core>", f"<resource-limit-settings>{limit}</resource-limit-settings></core>")
-        (etc / "broker.xml").write_text(config)
-
-
-@pytest.mark.slow
-@pytest.mark.xdist_group("artemis-retry-address")
-@pytest.mark.parametrize("user", ["worker", "single"])
-class TestWithoutAnAnswer:
-    @pytest.fixture(scope="class")
-    @classmethod
-    def url(cls, tmp_path_factory):
-        with RestrictedArtemis(tmp_path_factory.mktemp("restricted")) as server:
-            yield server.url
-
-    def test_message_from_another_address_is_held(self, url, name, user, caplog):
-        create_queue(url, name, f"{name}.in")
-        send_with_jms(url, f"{name}.in")
-        assert run_listener(url.replace("//", f"//{user}:{user}@"), name) == HELD
-        assert f"listen to '{name}.in::{name}'" in caplog.text
-
-    @pytest.mark.parametrize("send", [send_with_jms, send_without_address])
-    def test_ordinary_queue_is_requeued(self, url, name, user, send):
-        create_queue(url, name, name)
-        send(url, name)
-        assert run_listener(url.replace("//", f"//{user}:{user}@"), name) == REQUEUED
+    def test_subscription_holds_a_message_if_its_retry_queue_has_another_address(self, server, connection, name):
+        create_queue(server.url, f"{name}.retry", f"{name}.in")
+        topic = jmsish.Topic(f"{name}.events")
+        connection.create_session().create_shared_durable_consumer(topic, name).close()
+        send_with_jms(server.url, topic)
+        assert run_listener(server.url, topic, subscription=name, durable=True, shared=True) == HELD

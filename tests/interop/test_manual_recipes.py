@@ -1,11 +1,161 @@
-"""The manual's instructions that remove messages, on real brokers."""
+"""The manual's instructions that remove messages, on real brokers. `test_queue_operations` has those for queues."""
 
-from tests.interop.support import on_brokers, slow
+import json
+from pathlib import Path
+
+import pytest
+
+import jmsish
+from jmsish.cli.main import main
+from tests.interop.support import TIMEOUT, drain, drain_queue, fill, on_brokers, slow, wait_until
 from tests.interop.test_replay import create_queue as create_queue
 from tests.interop.test_replay import url as url
-from tests.support.scenarios.manual_scenarios import ManualScenarios
+from tests.support.app import take_bodies
+from tests.support.cli.subscriptions import unique
+from tests.support.scenarios.manual_scenarios import CorrectionRecipe, ManualScenarios
+
+REJECTED = 2
+OTHERS = ("rabbitmq:quorum", "rabbitmq:classic", "classic", "classic-defaults")
 
 
 @on_brokers("rabbitmq:quorum", "artemis", *slow("rabbitmq:classic", "classic", "classic-defaults", "broker-j"))
 class TestManual(ManualScenarios):
     pass
+
+
+@on_brokers("artemis", *slow(*OTHERS))
+class TestBrokersOwnLetters:
+    """Each test begins with the letters "first", "second" and "third" in the broker's own dead-letter queue."""
+
+    @pytest.fixture
+    def queues(self, server, url, create_queue):
+        queues = {"orders": unique("orders"), "orders.dead": server.dead_letter_queue, "orders.fix": create_queue()}
+        if server.name == "rabbitmq":
+            dead = queues["orders.dead"] = create_queue()
+            server.declare_queue(queues["orders"], dead_letter_exchange="", dead_letter_routing_key=dead)
+        else:
+            drain_queue(url, server.dead_letter_queue)
+        return queues
+
+    @pytest.fixture
+    def browse(self, url, queues, capfd):
+        def browse():
+            capfd.readouterr()
+            assert main(["browse", url, queues["orders.dead"], "--json"]) == 0
+            return {each["body"]: each for each in map(json.loads, capfd.readouterr().out.splitlines())}
+
+        return browse
+
+    @pytest.fixture(autouse=True)
+    def letters(self, connection, queues, browse):
+        with connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT) as session:
+            consumer = session.create_consumer(queues["orders"])
+            for body in ("first", "second", "third"):
+                session.create_producer(queues["orders"]).send(body, properties={"_AMQ_DUPL_ID": body, "name": body})
+                message = consumer.receive(TIMEOUT)
+                message.properties["JMS_AMQP_ACK_TYPE"] = REJECTED
+                message.acknowledge()
+        wait_until(lambda: len(browse()) == 3, "the dead letters")
+        return browse()
+
+    @pytest.fixture
+    def recipe(self, url, queues, letters, capfd, tmp_path, monkeypatch):
+        monkeypatch.chdir(tmp_path)
+        return CorrectionRecipe(url, queues, letters["second"]["headers"]["message-id"], capfd)
+
+    def test_correct(self, url, queues, recipe, browse):
+        recipe.save()
+        file = Path("order.jsonl")
+        file.write_text(json.dumps(json.loads(file.read_text("utf-8")) | {"body": "corrected"}), "utf-8")
+        assert recipe.resend() == 0
+        assert drain_queue(url, queues["orders"], 1) == ["corrected"]
+        assert browse().keys() == {"first", "third"}
+
+    def test_discard(self, recipe, browse):
+        assert recipe.discard() == 0
+        assert browse().keys() == {"first", "third"}
+
+    def test_replay(self, server, url, queues, browse):
+        target = [queues["orders"]] if server.profile == "activemq" else []
+        assert main(["move", url, queues["orders.dead"], *target, "--selector", "name = 'second'"]) == 0
+        assert take_bodies(url, queues["orders"]) == ["second"]
+        assert browse().keys() == {"first", "third"}
+
+
+@on_brokers(*slow("classic", "classic-scheduler-defaults"))
+def test_saved_occurrence_of_a_schedule_is_sent_once(url, connection, create_queue, capfd):
+    source, target = create_queue(), create_queue()
+    producer = connection.create_session().create_producer()
+    schedule = {"AMQ_SCHEDULED_PERIOD": jmsish.Long(10), "AMQ_SCHEDULED_REPEAT": jmsish.Int(2)}
+    producer.send("order", destination=source, properties=schedule)
+    assert main(["receive", url, source, "-n", "1", "--json"]) == 0
+    assert main(["send", url, target, "--envelope", "-m", capfd.readouterr().out]) == 0
+    producer.send("last", destination=target, delivery_delay=2)
+    assert drain_queue(url, target, 2) == ["order", "last"]
+
+
+@on_brokers(*slow("artemis", "classic", "rabbitmq:quorum"))
+def test_changing_a_subscription_leaves_the_new_one_its_events(server):
+    topic, old, new = jmsish.Topic(unique("events")), unique("old"), unique("new")
+    options = {"declare": True} if server.name == "rabbitmq" else {}
+    with jmsish.connect(server.url, client_id=unique("shop"), **options) as connection:
+        session = connection.create_session()
+        consumer = session.create_durable_consumer(topic, old)
+        session.create_durable_consumer(topic, new).close()
+        session.create_producer(topic).send("event")
+        assert drain(consumer, 1) == ["event"]
+        consumer.close()
+        session.unsubscribe(old)
+        assert drain(session.create_durable_consumer(topic, new), 1) == ["event"]
+
+
+class TestMoveSaysWhatItHasLeft:
+    @on_brokers("artemis", *slow(*OTHERS))
+    @pytest.mark.parametrize("is_remote", [False, True])
+    def test_backlog_moves_without_a_remark(self, url, create_queue, capfd, is_remote):
+        source, target = create_queue(), create_queue()
+        bodies = [str(number) for number in range(250)]
+        fill(url, source, bodies)
+        assert main(["move", url, source, target, *["--to-url", url] * is_remote]) == 0
+        assert "remain" not in capfd.readouterr().err
+        assert drain_queue(url, target, 250) == bodies
+
+    @on_brokers("artemis")
+    @pytest.mark.parametrize("is_remote", [False, True])
+    def test_delayed_messages(self, url, connection, create_queue, capfd, is_remote):
+        source = create_queue()
+        producer = connection.create_session().create_producer(source)
+        producer.send("now")
+        producer.send("later", delivery_delay=3600)
+        assert main(["move", url, source, create_queue(), *["--to-url", url] * is_remote]) == 0
+        assert capfd.readouterr().err == f"jmsish: messages remain on queue://{source}: 1 delayed\n"
+
+    @pytest.fixture
+    def fill_deep(self, connection):
+        def fill_deep(source, count, size):
+            """Send `count` messages, of which only the last has the property `last`."""
+            with connection.create_session(transacted=True) as session:
+                producer = session.create_producer(source)
+                for number in range(1, count + 1):
+                    producer.send(b"x" * size, properties={"last": number == count})
+                    if number % 100 == 0:
+                        session.commit()
+
+        return fill_deep
+
+    @on_brokers(*slow("artemis", "classic", "classic-defaults"))
+    def test_match_deep_in_the_queue(self, server, url, fill_deep, capfd):
+        source = server.create_queue("paged" if server.name == "artemis" else "plain").name
+        fill_deep(source, 1000, 1000)
+        assert main(["move", url, source, unique("target"), "--selector", "last"]) == 0
+        output, errors = capfd.readouterr()
+        assert output == ""
+        assert "matching messages remain" in errors or "may have more matches" in errors
+
+    @on_brokers(*slow("artemis"))
+    def test_batch_above_what_artemis_keeps_in_memory(self, server, url, fill_deep, capfd):
+        source, target = server.create_queue("paged").name, unique("target")
+        fill_deep(source, 300, 1000)
+        assert main(["move", url, source, target, "--batch", "500"]) == 0
+        output, errors = capfd.readouterr()
+        assert output == f"300 to queue://{target}\n" or "messages remain" in errors

@@ -14,7 +14,8 @@ from typing import IO, Any
 import jmsish
 from jmsish._api.arguments import to_message_id
 from jmsish.cli import message_format
-from jmsish.cli.connection import add_connection_arguments, connect, send_confirmed
+from jmsish.cli.artemis import RouteGuard
+from jmsish.cli.connection import add_connection_arguments, connect, requested_target, send_confirmed
 from jmsish.cli.errors import FAILURES, CommandError, UsageError, describe
 from jmsish.cli.inputs import add_encoding_argument, input_lines, input_name, open_input
 from jmsish.cli.output import print_error
@@ -109,6 +110,8 @@ def run(arguments: argparse.Namespace) -> int:
             messages = only_message(messages, arguments.count)
         connection = stack.enter_context(connect(arguments, **overrides))
         session = connection.create_session(transacted=arguments.transacted or arguments.batch is not None)
+        if arguments.envelope:  # the original may be deleted next, so this can be the only copy
+            RouteGuard(connection, requested_target(arguments), "DESTINATION").check(target)
         sent, empty_lines = send_all(session, target, messages, headers, properties, arguments)
     if not sent:
         print_error("nothing was sent: the input is empty")

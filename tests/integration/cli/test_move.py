@@ -264,3 +264,47 @@ def test_extra_routing_keys_are_dropped(broker, run):
     (message,) = broker.queue("r").messages()
     assert "x-cc" not in message.annotations
     assert message.annotations["x-opt-kept"] == 1
+
+
+@pytest.mark.slow
+def test_move_goes_on_when_the_broker_waits_for_the_commit(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    broker.declare_queue("q", group_window=1)
+    broker.declare_queue("r")
+    for group in "abc":
+        run("send", broker.url, "q", "-m", group, "--count", "3", f"--property=JMSXGroupID={group}")
+    assert run("move", broker.url, "q", "r") == "9 to queue://r\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize(
+    ("options", "remark"),
+    [
+        ((), "jmsish: messages remain on queue://q: 1 delayed, 1 held by other consumers\n"),
+        (
+            ("--selector", "TRUE"),
+            "jmsish: messages remain on queue://q, and may match: 1 delayed, 1 held by other consumers\n",
+        ),
+        (("-n", "1"), ""),
+    ],
+)
+def test_move_says_what_it_has_left(broker: jmsish.EmbeddedBroker, run: Run, is_remote, options, remark) -> None:
+    broker.declare_queue("r")
+    run("send", broker.url, "q", "-m", "held", "-m", "ready")
+    run("send", broker.url, "q", "-m", "delayed", "--header", "delivery-delay=3600")
+    with jmsish.connect(broker.url) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        assert session.create_consumer("q", prefetch=0).receive(timeout=30).body == "held"
+        run("move", broker.url, "q", "r", *options, *["--to-url", broker.url] * is_remote, stderr=remark)
+    assert bodies(broker, "r") == ["ready"]
+
+
+@pytest.mark.slow
+def test_move_says_that_another_consumer_has_the_sole_right(broker: jmsish.EmbeddedBroker, run: Run) -> None:
+    broker.declare_queue("q", exclusive_consumer=True)
+    broker.declare_queue("r")
+    run("send", broker.url, "q", "-m", "a")
+    remark = "jmsish: messages remain on queue://q, which the broker did not deliver to this command\n"
+    with jmsish.connect(broker.url) as connection:
+        connection.create_session().create_consumer("q", prefetch=0)
+        run("move", broker.url, "q", "r", stderr=f"jmsish: nothing to move on queue://q\n{remark}")

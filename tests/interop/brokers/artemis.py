@@ -24,6 +24,10 @@ _ADDRESS_SETTINGS = f"""<address-settings>
   <max-size-bytes>6000</max-size-bytes>
   <address-full-policy>BLOCK</address-full-policy>
 </address-setting>
+<address-setting match="paged.#">
+  <max-size-messages>20</max-size-messages>
+  <max-read-page-messages>50</max-read-page-messages>
+</address-setting>
 <address-setting match="delayed.#">
   <redelivery-delay>500</redelivery-delay>
 </address-setting>
