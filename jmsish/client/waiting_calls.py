@@ -62,14 +62,14 @@ class WaitingCalls:
     def report_unless_raised(self, error: JMSError) -> None:
         """Report an error now or later, unless a call raises it. It must already have ended the waits it affects."""
         # The garbage collector can end a call at any time, so this iterates over a copy.
-        woken = {call for call, future in self._awaited.copy().items() if future.done()}
+        woken = {call for call, future in dict(self._awaited).items() if future.done()}
         if woken:
             self._withheld[error] = woken
         else:
             self._report(error)
 
     def _on_step(self, call: Procedure[Any], raised: BaseException | None) -> None:
-        for error, woken in list(self._withheld.items()):
+        for error, woken in dict(self._withheld).items():
             woken.discard(call)
             if is_caused_by(raised, error):
                 del self._withheld[error]

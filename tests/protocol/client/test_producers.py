@@ -213,10 +213,15 @@ def test_transacted_send_is_unsettled_and_carries_the_id() -> None:
 # --- Completions (JMS 3.1, 7.3)
 
 
+def take_completions(peer: ProducerPeer) -> list[Completion]:
+    """Return the completions whose callbacks are due, in order."""
+    owners = [getattr(function, "__self__", None) for function, _ in peer.core.calls]
+    peer.core.calls.clear()
+    return [owner for owner in owners if isinstance(owner, Completion)]
+
+
 def completions(peer: ProducerPeer) -> list[str]:
-    """Return the message texts of the callbacks that are due, in order."""
-    calls, peer.core.calls = peer.core.calls, []
-    return [str(function.__self__.message.text) for function, _ in calls]  # type: ignore[attr-defined]
+    return [str(completion.message.body) for completion in take_completions(peer)]
 
 
 def test_completions_run_in_send_order() -> None:
@@ -243,8 +248,8 @@ def test_completion_waits_for_the_outcome() -> None:
     delivery = peer.posted[0]
     delivery.link.session.disposition(delivery, RELEASED, True)
     peer.pump()
-    ((function, (error,)),) = peer.core.calls
-    assert isinstance(error, SendRejectedError)
+    (completion,) = take_completions(peer)
+    assert isinstance(completion.error, SendRejectedError)
 
 
 def test_close_waits_for_pending_outcomes() -> None:
@@ -371,9 +376,9 @@ def test_connection_loss_leaves_unsettled_sends_in_doubt() -> None:
     peer.pump()
     blocked = peer.begin(producer.send(message(3), None))
     peer.core.receive_eof()
-    calls = list(peer.core.calls)
-    assert completions(peer)[:2] == ["m1", "m2"]
-    errors = [error for _, (error,) in calls[:2]]
+    due = take_completions(peer)[:2]
+    assert [completion.message.body for completion in due] == ["m1", "m2"]
+    errors = [completion.error for completion in due]
     assert all(isinstance(error, ConnectionLostError) and error.outcome_unknown for error in errors)
     with pytest.raises(ConnectionLostError) as caught:
         peer.run(blocked)
