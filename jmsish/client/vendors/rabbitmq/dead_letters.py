@@ -33,7 +33,9 @@ def _read_quorum_arguments(connection: ClientConnection, address: str | None) ->
     """Return no arguments for another type of queue, or if the broker does not describe it."""
     queues = queues_of(connection)
     name = queue_name(address)
-    if queues is None or name is None or connection.offline:
+    if queues is None or name is None:
+        return {}
+    if connection.offline:
         return {}
     try:
         queue = yield from queues.describe(name, waits=False)

@@ -72,7 +72,9 @@ class Declarer:
         if info is UNDESCRIBED and not self._connection.offline:
             with suppress(JMSSecurityError):
                 info = (yield from self.queues.describe(name, waits=waits)) or info
-        if info is not UNDESCRIBED and (info.type != "quorum" or not arguments.items() <= info.arguments.items()):
+        if info is UNDESCRIBED:
+            return
+        if info.type != "quorum" or not arguments.items() <= info.arguments.items():
             text = f"the existing queue {name!r} could lose retries, because it is no quorum queue with {arguments}"
             raise UnsupportedFeatureError(text, scope="link")
 
@@ -149,14 +151,16 @@ def explain_release(delivery: Delivery, outcome: object) -> object:
         return no_binding_error(address)
     if delivery.link.context.destination is None:
         name = queue_name(address)
-        if name is not None and not name.startswith(_RESERVED) and (error := error_for_outcome(outcome)) is not None:
+        can_be_declared = name is not None and not name.startswith(_RESERVED)
+        if can_be_declared and (error := error_for_outcome(outcome)) is not None:
             error.args = (f"{error}{_HINT}", *error.args[1:])
             return error
     return outcome
 
 
 def _name_to_declare(connection: ConnectionContext, destination: Destination) -> str | None:
-    if destination.is_topic or destination.is_temporary or destination._must_exist:
+    is_named_queue = not (destination.is_topic or destination.is_temporary)
+    if not is_named_queue or destination._must_exist:
         return None
     name = queue_name(wire_name(destination, connection.prefixes))
     return None if name is None or name.startswith(_RESERVED) else name

@@ -73,7 +73,8 @@ class ManagementClient(RequestClient):
                 if not waits:
                     raise
                 text, retry_at = f"cannot {action}: {alarm}", connection.request_deadline(_ALARM_POLL_SECONDS)
-                if deadline is not None and retry_at is not None and retry_at >= deadline:
+                is_retry_too_late = deadline is not None and retry_at is not None and retry_at >= deadline
+                if is_retry_too_late:
                     raise OperationTimeoutError(text, scope="link") from alarm
             with suppress(OperationTimeoutError):
                 yield StepFuture(), retry_at
@@ -91,7 +92,8 @@ class ManagementClient(RequestClient):
         try:
             return (yield from self._exchange(method, path, body))
         except JMSError as error:
-            if error.scope != "session" or error.condition != INTERNAL_ERROR or method == "DELETE":
+            has_session_failed = error.scope == "session" and error.condition == INTERNAL_ERROR
+            if not has_session_failed or method == "DELETE":
                 raise
         return (yield from self._exchange(method, path, body))
 

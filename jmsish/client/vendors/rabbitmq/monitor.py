@@ -51,7 +51,8 @@ class SubscriptionMonitor:
         while True:
             future, deadline = self._wait
             now = connection.now - connection.clock_offset if type(deadline) is RealTimeDeadline else connection.now
-            if not future.done() and (deadline is None or now < deadline):
+            has_time = deadline is None or now < deadline
+            if not future.done() and has_time:
                 return
             error = future.exception() if future.done() else OperationTimeoutError("the broker did not respond")
             try:

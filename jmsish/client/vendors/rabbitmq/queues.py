@@ -60,7 +60,8 @@ UNDESCRIBED = QueueDescription("", {}, 0, 0)
 
 def check_name(name: str, kind: str) -> None:
     """Raise unless a queue or an exchange, as `kind` says, can have this name."""
-    if len(name.encode()) > MAX_NAME_BYTES or name in (".", "..") or "\n" in name or "\r" in name:
+    is_short_line = len(name.encode()) <= MAX_NAME_BYTES and "\n" not in name and "\r" not in name
+    if not is_short_line or name in (".", ".."):
         raise InvalidQueueName(
             f"invalid {kind} name {name[:300]!r}: RabbitMQ allows one line of up to {MAX_NAME_BYTES} bytes, "
             "other than '.' and '..'",
@@ -74,9 +75,12 @@ def queue_address(name: str) -> str:
 
 def queue_name(address: str | None) -> str | None:
     """Return the name of the queue at an address, or None for any other address."""
-    if address is None or not address.startswith(_PREFIX) or "/" in address[len(_PREFIX) :]:
+    if address is None or not address.startswith(_PREFIX):
         return None
-    return unquote(address[len(_PREFIX) :]) or None
+    quoted = address[len(_PREFIX) :]
+    if "/" in quoted:
+        return None
+    return unquote(quoted) or None
 
 
 class QueueManager:
@@ -217,6 +221,7 @@ class QueueManager:
             try:
                 info = yield from self.describe(name)
                 is_attached = probe in self.client.session.links
+                # The queue must still be the one that was seen, and its one consumer must be the probe.
                 if info is not None and info.arguments == seen.arguments and info.consumers == 1 and is_attached:
                     if delete:
                         yield from self.delete(name)

@@ -149,7 +149,8 @@ def _find_obstacle(info: QueueDescription) -> str | None:
     if info.type not in ("classic", "quorum"):
         return f"its type is {info.type}; to read a stream, receive from it with rabbitmq_stream_offset=first"
     limit = info.arguments.get("x-delivery-limit")
-    if info.type == "quorum" and not (isinstance(limit, int) and limit < 0):
+    is_unlimited = isinstance(limit, int) and limit < 0
+    if info.type == "quorum" and not is_unlimited:
         return (
             "it is a quorum queue with a delivery limit, at which RabbitMQ would delete its messages; "
             "move them all to a classic queue or one with x-delivery-limit=-1, with `jmsish move URL FROM TO`"

@@ -76,7 +76,8 @@ class BoundQueues:
         arguments |= {} if subscription.shared else {SINGLE_CONSUMER: True}  # RabbitMQ ignores client IDs.
         while (info := (yield from self._queues.find_or_declare(name, arguments, will_read=True))) is not UNDESCRIBED:
             has_other_topic = _check_owner(name, info, subscription).arguments.get(TOPIC) != address
-            if not has_other_topic or not may_replace or name in self._uncounted:
+            must_replace = has_other_topic and may_replace and name not in self._uncounted
+            if not must_replace:
                 check_topic(name, info, subscription, address)
                 break
             yield from self._queues.inspect_idle(name, info, delete=True)
