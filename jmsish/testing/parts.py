@@ -47,7 +47,8 @@ def list_connections(part: Any) -> list[Connection]:
     if isinstance(part, WORKERS):
         shared = [] if part._supervisor is None else [part._supervisor.connection]
     elif isinstance(part, TEMPLATES):
-        shared = [resources.connection for resources in list(part._by_scope.values())]
+        in_use: list[Any] = list(part._by_scope.values())
+        shared = [resources.connection for resources in in_use]
     else:
         return [part]
     return [each._connection for each in shared if each._connection is not None]
