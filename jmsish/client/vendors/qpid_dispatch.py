@@ -91,6 +91,7 @@ def _choose_delegate(producer: ClientProducer, destination: Destination) -> Proc
 
 
 def _has_receiver(delegate: ClientProducer) -> bool:
+    """Return False only if an attached link has no credit, and no unsettled send can have used it up."""
     return delegate.link is None or delegate.link.credit > 0 or bool(delegate._unsettled_sends())
 
 

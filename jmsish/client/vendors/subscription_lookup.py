@@ -167,7 +167,8 @@ def _has_queue(connection: ClientConnection, topic: Destination, queue: str) -> 
 
 def may_name_subscription(connection: ClientConnection, queue: Destination) -> Procedure[bool]:
     """Return whether an Artemis ``ADDRESS::QUEUE`` may be a subscription. A send to that is accepted, and dropped."""
-    if connection.profile.name != "artemis" or "::" not in queue.name or queue.is_topic:
+    is_qualified_queue = "::" in queue.name and not queue.is_topic
+    if connection.profile.name != "artemis" or not is_qualified_queue:
         return False
     source = Source(address=queue.name, capabilities=(Topic.capability,))
     try:

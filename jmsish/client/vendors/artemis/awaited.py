@@ -75,7 +75,8 @@ class AwaitedMessages:
                 del self._awaited[key]
             self._failed -= self._missing
         returned = [*failed, *unread]
-        if returned and (failed or not self._awaited):
+        comes_first = failed or not self._awaited
+        if returned and comes_first:
             self._creation_time = _read_creation_time(returned[0])
             self.may_have_twins = self._creation_time is None and _read_property(returned[0], MESSAGE_ID) is None
         self._top_priority = max([self._top_priority, *map(priority_of, returned)])
