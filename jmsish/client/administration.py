@@ -67,6 +67,7 @@ class Administration:
         while True:
             try:
                 yield from connection.open()
+                # A round trip from before this call proves nothing, but must end before the next one starts.
                 if self._ping is None or (self._ping is earlier and self._ping.done()):
                     self._ping = self._start_round_trip()
                 current = self._ping
@@ -140,7 +141,8 @@ class Administration:
                 removals = admin.client.removals
                 return (yield from operation(admin))
             except JMSError as error:
-                if admin is not None and admin.client.removals != removals and self._is_unanswered(error):
+                has_asked_to_remove = admin is not None and admin.client.removals != removals
+                if has_asked_to_remove and self._is_unanswered(error):
                     raise _lost_answer_error(action, error) from error
                 if isinstance(error, OperationTimeoutError) and error.scope is None:  # The driver's text says little.
                     raise wrap_error(OperationTimeoutError, f"cannot {action}: {error}", error, "link") from error

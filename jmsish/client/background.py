@@ -38,8 +38,10 @@ class BackgroundProcedure:
 
     def advance(self, has_heard_broker: bool = False) -> None:
         """Take the steps whose waits have ended."""
-        if has_heard_broker and self._give_up_at is None and (self._response is None or self._response.done()):
-            self._give_up_at = self._connection.request_deadline()
+        if has_heard_broker and self._give_up_at is None:
+            is_broker_reading = self._response is None or self._response.done()
+            if is_broker_reading:
+                self._give_up_at = self._connection.request_deadline()
         try:
             self._take_steps()
             if not self._connection.has_passed(self._give_up_at):

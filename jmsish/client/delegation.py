@@ -56,6 +56,7 @@ class _Call(StepFuture[None]):
             if is_interrupt:
                 raise
             return
+        # The caller's timer is still set to `alarm`, so the caller must wake now if the new deadline comes sooner.
         if self.deadline is None or (alarm is not None and alarm <= self.deadline):
             self.future.add_done_callback(self.wake)
         else:

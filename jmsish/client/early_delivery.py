@@ -21,6 +21,9 @@ def seconds_early(message: Message, now: int) -> float | None:
     remaining = due - now
     if remaining <= CLOCK_TOLERANCE_MILLISECONDS:
         return None
-    if sent and (remaining * 2 < due - sent or now < sent - CLOCK_TOLERANCE_MILLISECONDS):
-        return None
+    if sent:
+        is_delay_mostly_over = remaining * 2 < due - sent
+        precedes_send = now < sent - CLOCK_TOLERANCE_MILLISECONDS
+        if is_delay_mostly_over or precedes_send:
+            return None
     return remaining / 1000

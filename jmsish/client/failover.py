@@ -205,7 +205,8 @@ class FailoverPolicy:
             self.attempts += 1
         self._start_pass()
         limit = self._max_attempts
-        if not self._remaining or (limit is not None and self.attempts >= limit):
+        has_reached_limit = limit is not None and self.attempts >= limit
+        if not self._remaining or has_reached_limit:
             self._give_up(None)
             return
         if is_extra:
@@ -249,7 +250,8 @@ class FailoverPolicy:
         port, scheme = fields.get("port"), fields.get("scheme")
         if not isinstance(host, str) or INVALID_HOST_CHARACTER.search(host):
             return None
-        if port is not None and not (isinstance(port, int) and 0 < port <= 0xFFFF):
+        is_valid_port = isinstance(port, int) and 0 < port <= 0xFFFF
+        if port is not None and not is_valid_port:
             return None
         if scheme is not None and str(scheme) not in ("amqp", "amqps"):
             return None

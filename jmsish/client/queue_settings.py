@@ -67,6 +67,7 @@ def to_text(value: object) -> str:
     """Return a setting as Artemis writes it. Brokers that accept the text ``"5"`` or ``"true"`` show 5 or true."""
     if isinstance(value, bool):
         return "true" if value else "false"
+    # A whole float loses its decimal point, so that 5.0 and 5 are the same setting.
     if isinstance(value, int) or (isinstance(value, float) and value.is_integer()):
         return str(int(value))
     return str(value)

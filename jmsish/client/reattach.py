@@ -67,7 +67,9 @@ class ReattachPolicy:
         info = error.info or {}
         address, host, port = info.get("address"), info.get("network-host"), info.get("port")
         is_other_broker = host is not None and self._connection.peer != f"{host}:{port or 5672}"
-        if not isinstance(address, str) or not address or is_other_broker or self._redirects >= MAX_REDIRECTS:
+        if not isinstance(address, str) or not address:
+            return False
+        if is_other_broker or self._redirects >= MAX_REDIRECTS:
             return False
         self._redirects += 1
         self.redirect_address = str(address)

@@ -99,7 +99,8 @@ class CbsClient:
     def tick(self, now: float, deadline: float | None) -> float | None:
         """Renew the tokens that are due. Return the earlier of `deadline` and the next renewal."""
         connection = self._connection
-        if connection.offline or connection.closed or connection.failure is not None:
+        has_ended = connection.closed or connection.failure is not None
+        if connection.offline or has_ended:
             return deadline
         deadlines = [] if deadline is None else [deadline]
         due = [audience for audience, renew_at in self._renew_at.items() if renew_at <= now]
@@ -152,7 +153,9 @@ class CbsClient:
 
     def flush(self) -> None:
         """Send as many queued requests as the credit allows."""
-        while self._unsent and self._links is not None and self._links[0].link.credit > 0:
+        if self._links is None:
+            return
+        while self._unsent and self._links[0].link.credit > 0:
             self._links[0].link.send(self._unsent.pop(0), settled=True)
 
     def on_response(self, payload: bytes) -> None:
