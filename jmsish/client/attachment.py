@@ -101,8 +101,10 @@ class LinkAttachment:
     def on_attached(self) -> None:
         consumer = self._consumer
         link, connection = consumer.link, consumer.session.connection
-        if link is None or consumer.state is CLOSING or connection.vendor.is_refusal(link):
+        if link is None or consumer.state is CLOSING:
             return
+        if connection.vendor.is_refusal(link):
+            return  # The broker's detach follows, with the reason (Part 2, 2.6.3).
         probe, self._probe = self._probe, None
         try:
             if probe is not None and not probe.accept(link):
@@ -139,6 +141,7 @@ class LinkAttachment:
             self._is_replacing_link = False
             self._attach_replacement()
             return
+        # A broker that has refused the probe may still accept the consumer without it.
         if self._probe is not None and link is not None and link.attached and self._probe.may_have_caused_refusal(link):
             link.detach(closed=True)
             consumer.link = None
@@ -166,7 +169,8 @@ class LinkAttachment:
             return JMSError(f"{consumer.label}: the broker detached the link", scope="link")
         # Brokers use different keys for the name of the invalid field, so search the values.
         is_bad_filter = error.condition == "amqp:invalid-field" and "filter" in map(str, (error.info or {}).values())
-        if was_refused and is_bad_filter and consumer.selector is not None:
+        is_bad_selector = is_bad_filter and consumer.selector is not None
+        if was_refused and is_bad_selector:
             return typed_error(InvalidSelectorError, consumer.label, error, "link")
         hint = redirect_hint(error)
         if was_refused:
@@ -217,8 +221,10 @@ class LinkAttachment:
         """Let a sibling have the unread messages, if only a detach can return them."""
         consumer = self._consumer
         link = consumer.link
-        if not consumer.can_release_by_detaching or consumer.closing or link is None or not consumer.attached.done():
+        if not consumer.can_release_by_detaching or consumer.closing:
             return
+        if link is None or not consumer.attached.done():
+            return  # A link gets no credit until the broker has accepted it.
         if consumer.buffer and consumer.session.mode is AcknowledgeMode.NONE:
             return  # The broker has already deleted them.
         if link.attached and consumer.may_hold_unread:
@@ -234,7 +240,8 @@ class LinkAttachment:
 
     def _attach_replacement(self) -> None:
         consumer = self._consumer
-        if consumer.closing or consumer.failure is not None or consumer.session.engine_session.output_closed:
+        has_ended = consumer.closing or consumer.failure is not None
+        if has_ended or consumer.session.engine_session.output_closed:
             return
         try:
             if self.is_suspended:

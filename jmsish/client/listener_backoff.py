@@ -91,9 +91,9 @@ class ListenerBackoff:
         self.streaks: dict[Hashable, Streak] = {}
         """The sources that have failures, by `source_key`."""
         self.payload: bytes | None = None
-        """The message of the running call, as it was delivered. The session sets it."""
+        """The message of the running call, as it was delivered. `ListenerSchedule` sets it."""
         self.next_retry: float | None = None
-        """When the first of the consumers that `select` has left out is due. The session clears it."""
+        """When the first of the consumers that `select` has left out is due. `ListenerSchedule` clears it."""
         self._has_failed = False
 
     def on_redelivery(self) -> None:
@@ -103,6 +103,7 @@ class ListenerBackoff:
     def end_call(self, consumer: ClientConsumer, was_requested: bool) -> None:
         """Count the call that has just ended; see `Streak.was_requested`."""
         session = consumer.session
+        # A closing consumer has no retry to delay.
         if self._has_failed and self.payload is not None and not consumer.closing:
             streak = self.streaks.setdefault(consumer.source_key, Streak())
             delay = streak.add_failure(self.payload)
@@ -112,6 +113,7 @@ class ListenerBackoff:
                 text = "a message failed %d times in a row; delaying further retries on %s"
                 _log.warning(text, streak.count, consumer.destination)
         elif self.streaks and not (consumer.in_transaction or (consumer.unsettled and session.deliveries.delivered)):
+            # Only settled work ends a streak, because a later call of the same batch can still fail.
             self.forget(consumer.source_key)
         self.payload = None
         self._has_failed = False
