@@ -20,6 +20,7 @@ from tests.interop.test_artemis_retry_address import (
 )
 from tests.support.app import blocking_api
 from tests.support.cli.subscriptions import unique
+from tests.support.scenarios.manual_scenarios import CorrectionRecipe
 
 REJECTED = 2
 restricted = pytest.mark.xdist_group("artemis-routes")
@@ -187,16 +188,33 @@ class TestWithManagement:
 @pytest.mark.slow
 @restricted
 class TestDeadLetters:
-    @pytest.mark.parametrize("address", ["DLQ::", ""])
-    def test_message_pauses_for_a_queue_that_artemis_has_made(self, restricted_url, name, address):
+    @pytest.fixture
+    def source(self, restricted_url, name):
+        """A queue for which Artemis has made the dead-letter queue DLQ.NAME, which has the letter ID:rejected."""
         source = f"own.{name}"
-        fill(restricted_url, source, ["rejected"])
         with jmsish.connect(restricted_url) as connection:
             session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+            session.create_producer(source).send("rejected", message_id="ID:rejected", properties={"_AMQ_DUPL_ID": "7"})
             message = session.create_consumer(source).receive(TIMEOUT)
             message.properties["JMS_AMQP_ACK_TYPE"] = REJECTED
             message.acknowledge()
-            wait_until(lambda: ArtemisManagement(connection).find_queue(f"DLQ.{source}"), "the broker's queue")
+            management = ArtemisManagement(connection)
+            wait_until(lambda: (own := management.find_queue(f"DLQ.{source}")) and own.info.available, "the letter")
+        return source
+
+    def test_letter_in_a_queue_that_artemis_has_made_is_resent(
+        self, restricted_url, source, capfd, tmp_path, monkeypatch
+    ):
+        monkeypatch.chdir(tmp_path)
+        queues = {"orders": source, "orders.dead": f"DLQ::DLQ.{source}"}
+        recipe = CorrectionRecipe(restricted_url, queues, "ID:rejected", capfd)
+        recipe.save()
+        assert recipe.resend() == 0
+        assert drain_queue(restricted_url, source, 1) == ["rejected"]
+        assert drain_queue(restricted_url, queues["orders.dead"]) == []
+
+    @pytest.mark.parametrize("address", ["DLQ::", ""])
+    def test_message_pauses_for_a_queue_that_artemis_has_made(self, restricted_url, source, address):
         worker = jmsish.Worker(restricted_url)
         worker.listener(source, max_attempts=1, dead_letter=f"{address}DLQ.{source}")(fail)
         assert_paused(worker, restricted_url, source, "only the messages that Artemis itself moves there")

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import astuple
@@ -25,7 +24,6 @@ from jmsish.client.vendors.artemis.settings import ArtemisSettings
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.termini import Source, Target
-from jmsish.destination import Destination
 from jmsish.engine.link import Link
 from jmsish.engine.session import EngineSession
 from jmsish.errors import InvalidDestinationError, JMSError, JMSSecurityError, UnsupportedFeatureError
@@ -104,7 +102,7 @@ class ArtemisAdmin(QueueAdmin):
 
     def declare(self, name: str, settings: RequestedSettings) -> Procedure[bool]:
         if settings.exclusive_consumer or settings.arguments:  # They are of no use on a queue that no send reaches.
-            name = yield from self._remove_prefix(name)
+            name = yield from self.remove_prefix(name)
         else:
             yield from self._warn_of_prefix(name, "declaring")
         own = ArtemisSettings(name, settings)
@@ -199,29 +197,29 @@ class ArtemisAdmin(QueueAdmin):
             return queue
         return None
 
-    def find_unreachable(self, target: Destination) -> Procedure[ArtemisQueue | None]:
-        """Return the queue of a target's name, if the existing address of that name leads nowhere."""
-        name = yield from self._remove_prefix(self.resolve(target))
-        for queue in (yield from self.list_queues("name", name)):
-            # The bindings include diverts, but a wildcard's queue only after the first message.
-            if not _covers(queue.address, name) and not (yield from self.request(f"address.{name}", "getBindingNames")):
-                return queue
-        return None
+    def list_names(self, address: str, operation: str) -> Procedure[list[str] | None]:
+        """Return an address's ``getQueueNames`` or ``getBindingNames``, or None if the address is missing."""
+        try:
+            return list((yield from self.request(f"address.{address}", operation)))
+        except _OperationFailed as error:
+            if error.has_code(_NO_SUCH_RESOURCE):
+                return None
+            raise
 
     def _warn_of_prefix(self, name: str, action: str) -> Procedure[None]:
         """Warn if sends reach another queue. Acting on that instead would let a clean-up delete real messages."""
-        if (short := (yield from self._remove_prefix(name))) != name:
+        if (short := (yield from self.remove_prefix(name))) != name:
             text = "%s the queue %r, although this connection's sends reach %r; to act on that queue, omit queue_prefix"
             _log.warning(text, action, name, short)
 
     def _choose_for_count(self, name: str) -> Procedure[str]:
         """Return the name that sends reach, unless a queue exists only with the prefix, for another acceptor."""
-        short = yield from self._remove_prefix(name)
+        short = yield from self.remove_prefix(name)
         if short == name or (yield from self.list_queues("address", short)):
             return short
         return name if (yield from self.list_queues("name", name)) else short
 
-    def _remove_prefix(self, name: str) -> Procedure[str]:
+    def remove_prefix(self, name: str) -> Procedure[str]:
         """Return the queue that a send reaches, if the acceptor's ``anycastPrefix`` takes the ``queue_prefix`` off."""
         if not self.connection.prefixes[0]:
             return name
@@ -294,13 +292,6 @@ class ArtemisAdmin(QueueAdmin):
             return result
         error_class = JMSSecurityError if str(result).startswith(_NO_PERMISSION) else _OperationFailed
         raise error_class(f"cannot {action}: {result}", scope="link", description=str(result))
-
-
-def _covers(pattern: str, address: str) -> bool:
-    """Return whether a queue's address, which may have Artemis's default wildcards, covers another address."""
-    wildcards = {"*": r"\.[^.]*", "#": r"(?:\..*)?"}
-    expression = "".join(wildcards.get(word) or re.escape(f".{word}") for word in pattern.split("."))
-    return re.fullmatch(expression, f".{address}") is not None
 
 
 def _is_denial(error: JMSError) -> bool:
