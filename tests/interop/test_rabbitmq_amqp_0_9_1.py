@@ -1,6 +1,7 @@
 """jmsish beside an AMQP 0-9-1 program, which is pika, on RabbitMQ 4."""
 
 import gzip
+from decimal import Decimal
 
 import pytest
 
@@ -118,6 +119,26 @@ class TestPika(DeclareFixtures):
                 jms.send(name, message)
         assert wait_for(lambda: channel.basic_get(name, auto_ack=True)[2]).decode(charset) == text
         assert take(url, name)[0].body == text
+
+    @pytest.mark.parametrize("request_body", [None, {"id": 7}, [7], "7"])
+    @pytest.mark.parametrize(("data", "content_type"), [(b"[7]", "application/json"), (b"\x89PNG", "image/png")])
+    def test_reply_with_the_headers_of_its_request_keeps_its_body(
+        self, channel, session, url, name, request_body, data, content_type
+    ):
+        session.create_producer(name).send(request_body)
+        headers = self.get_properties(channel, name).headers
+        channel.basic_publish("", name, data, pika.BasicProperties(content_type, headers=headers))
+        assert take(url, name)[0].body == (data if content_type == "image/png" else data.decode())
+
+    def test_message_with_a_decimal_header_blocks_its_queue_until_pika_takes_it(self, channel, url, name):
+        channel.basic_publish("", name, b"first", pika.BasicProperties(headers={"price": Decimal("19.90")}))
+        channel.basic_publish("", name, b"second")
+        with pytest.raises(jmsish.ConnectionLostError, match="decimal"):
+            take(url, name)
+        # The queue learns of the lost consumer a moment later.
+        wait_for(lambda: channel.queue_declare(name, passive=True).method.message_count == 2)
+        assert channel.basic_get(name, auto_ack=True)[2] == b"first"
+        assert take(url, name)[0].body == b"second"
 
     def test_empty_reply_to_means_none(self, channel, declaring, name):
         worker, reply_tos = jmsish.Worker(declaring), []

@@ -7,6 +7,7 @@ import re
 from jmsish.client.redelivery import RedeliveryStrategy
 from jmsish.client.vendor import Vendor
 from jmsish.codec import DecodeError
+from jmsish.codec.message.data_body import with_data_body
 from jmsish.codec.message.decoder import ReceivedMessage
 from jmsish.codec.states import ACCEPTED, AmqpError, DeliveryState, Modified, Rejected
 from jmsish.destination import Destination
@@ -114,7 +115,7 @@ VENDOR = Vendor(
     has_subscription_paths=True,
     refusal_hint=session_hint,
     transaction_scope=lambda: TransactionScope().add,
-    needs_data_body=True,
+    converter=lambda connection: with_data_body,
     # The service's own SDKs retry all of these, and the last comes with "please retry the operation".
     busy_conditions=("com.microsoft:server-busy", "com.microsoft:timeout", "amqp:internal-error"),
     requeue_refusal="Service Bus may drop a copy as a duplicate, because it has the same ID",
