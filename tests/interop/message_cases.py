@@ -185,13 +185,13 @@ JAVA_CLASSES: dict[type, str] = {
 """The Java class that corresponds to each Python type."""
 
 
-def _value(value: Any) -> Any:
+def describe_value(value: Any) -> Any:
     if value is None:
         return None
     if isinstance(value, dict):
-        return ["Map", {str(name): _value(item) for name, item in value.items()}]
+        return ["Map", {str(name): describe_value(item) for name, item in value.items()}]
     if isinstance(value, list):
-        return ["List", [_value(item) for item in value]]
+        return ["List", [describe_value(item) for item in value]]
     if type(value) is int:
         # A plain int is encoded as an AMQP int if it fits, otherwise as a long.
         return ["Integer" if -(2**31) <= value < 2**31 else "Long", str(value)]
@@ -208,10 +208,10 @@ def _scalar(value: Any) -> str:
 
 def _body(message: jmsish.Message) -> Any:
     if isinstance(message, jmsish.MapMessage):
-        return _value(message.body)[1]
+        return describe_value(message.body)[1]
     if isinstance(message, jmsish.StreamMessage):
-        return [_value(item) for item in message.body]
-    return _value(message.body)
+        return [describe_value(item) for item in message.body]
+    return describe_value(message.body)
 
 
 def _destination(destination: jmsish.Destination | None) -> Any:
@@ -228,7 +228,9 @@ def _correlation_bytes(message: jmsish.Message) -> str | None:
 
 def describe(message: jmsish.Message) -> Description:
     """Describe a message using Java's type names."""
-    properties = {name: _value(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"}
+    properties = {
+        name: describe_value(value) for name, value in message.properties.items() if name != "JMSXDeliveryCount"
+    }
     return {
         "type": type(message).__name__,
         "body": _body(message),

@@ -1,5 +1,6 @@
 """Small helpers shared by the interoperability tests."""
 
+import os
 import time
 from pathlib import Path
 
@@ -12,6 +13,11 @@ PEERS = Path(__file__).parent / "peers"
 RESULTS = Path(__file__).parent / "results.md"
 TIMEOUT = 60.0
 """Seconds to wait for an expected event. Only a failing test waits this long."""
+
+SETTINGS = os.environ.get("JMSISH_SETTINGS") or None
+"""Gives all brokers their `defaults`, or the `recommended` settings of the manual. With None, each launcher chooses."""
+if SETTINGS not in (None, "defaults", "recommended"):
+    raise ValueError(f"JMSISH_SETTINGS is {SETTINGS!r}: expected defaults or recommended")
 
 JAVA_BROKERS = ("artemis", "classic", "broker-j")
 RABBITMQ = ("rabbitmq:classic", "rabbitmq:quorum")
@@ -26,6 +32,11 @@ def on_brokers(*names):
 def slow(*names):
     """Mark brokers in `on_brokers` on which the test runs only with JMSISH_INTEROP=all."""
     return [pytest.param(name, marks=pytest.mark.slow) for name in names]
+
+
+def not_with(settings):
+    """Skip a test of what a particular setting does, if JMSISH_SETTINGS has this value and so changes that setting."""
+    return pytest.mark.skipif(settings == SETTINGS, reason=f"JMSISH_SETTINGS={settings}")
 
 
 def failover_url(*servers):

@@ -12,7 +12,7 @@ from jmsish.cli.main import main
 from jmsish.testing import cut
 from tests.interop import fetch
 from tests.interop.brokers import Artemis
-from tests.interop.support import PEERS, TIMEOUT, drain_queue, fill, on_brokers, wait_until
+from tests.interop.support import PEERS, TIMEOUT, drain_queue, fill, not_with, on_brokers, wait_until
 
 
 @pytest.fixture
@@ -28,6 +28,7 @@ def doctor(capsys):
 
 
 @on_brokers("classic-defaults")
+@not_with("recommended")
 def test_doctor_names_the_settings_of_classic(server, doctor):
     findings = doctor(server.url)
     assert set(findings) == {"delay", "OpenWire"}
@@ -36,18 +37,17 @@ def test_doctor_names_the_settings_of_classic(server, doctor):
 
 
 @on_brokers("classic")
+@not_with("defaults")
 def test_doctor_accepts_the_recommended_settings(server, doctor):
     assert doctor(server.url) == {}
 
 
-@pytest.mark.parametrize(
-    ("server", "expected"), [("classic", "text: Grüße"), ("classic-defaults", "bytes")], indirect=["server"]
-)
-def test_what_an_openwire_consumer_receives(server, queue, expected):
+@on_brokers("classic", "classic-defaults")
+def test_what_an_openwire_consumer_receives(server, queue):
     fill(server.url, queue, ["Grüße"])
     command = [*fetch.JAVA, "-cp", fetch.classic(PEERS / "OpenWirePeer.java"), "OpenWirePeer"]
     output = subprocess.check_output([*command, f"tcp://127.0.0.1:{server.openwire_port}", queue.name], timeout=TIMEOUT)
-    assert output.decode() == expected
+    assert output.decode() == ("text: Grüße" if server.is_recommended else "bytes")
 
 
 @pytest.mark.slow
@@ -165,6 +165,7 @@ class TestExpiredDeadLetter:
         (200, ["--selector", "n >= 190"], 10, None),
     ],
 )
+@not_with("defaults")
 def test_browse_says_when_classic_may_have_stopped(
     server, queue, connection, capsys, length, arguments, shown, warning
 ):

@@ -4,10 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from tests.interop.support import TIMEOUT, on_brokers
+from tests.interop.support import TIMEOUT, not_with, on_brokers
 
 
 @on_brokers("classic-defaults")
+@not_with("recommended")
 def test_default_classic_ignores_a_delay_and_the_client_warns_once(server, connection, queue, caplog):
     session = connection.create_session()
     producer, consumer = session.create_producer(queue), session.create_consumer(queue)
@@ -25,6 +26,7 @@ def assert_held_back(producer, consumer):
 
 
 @on_brokers("classic", "classic-scheduler-defaults", "artemis")
+@not_with("defaults")
 def test_a_delayed_message_can_be_forwarded_with_another_delay(server, connection, queue):
     session = connection.create_session()
     producer, consumer = session.create_producer(queue), session.create_consumer(queue)
@@ -40,6 +42,7 @@ def test_a_delayed_message_can_be_forwarded_with_another_delay(server, connectio
 
 
 @on_brokers("classic", "classic-scheduler-defaults", "artemis")
+@not_with("defaults")
 def test_a_new_delay_replaces_another_clients_relative_delay(server, connection, queue):
     proton = pytest.importorskip("proton")
     from proton.utils import BlockingConnection
@@ -54,6 +57,7 @@ def test_a_new_delay_replaces_another_clients_relative_delay(server, connection,
 
 
 @on_brokers("classic", "classic-scheduler-defaults")
+@not_with("defaults")
 def test_an_applications_own_job_id_is_kept(server, connection, queue):
     session = connection.create_session()
     session.create_producer(queue).send("order", properties={"scheduledJobId": "job-7"}, delivery_delay=0.5)

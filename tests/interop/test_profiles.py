@@ -9,7 +9,7 @@ from jmsish import conformance
 from jmsish.profiles import PROFILES
 from tests.interop import fetch
 from tests.interop.lab.rows import REDELIVERY, SUBSCRIPTIONS, run_scenarios
-from tests.interop.support import JAVA_BROKERS, TIMEOUT, on_brokers
+from tests.interop.support import JAVA_BROKERS, TIMEOUT, not_with, on_brokers
 from tests.support import emulation_cases as cases
 
 COMPARED = [
@@ -40,6 +40,8 @@ def test_profile_and_capabilities(server, emulation):
 
 @pytest.mark.slow
 @on_brokers(*JAVA_BROKERS, "rabbitmq:quorum")
+@not_with("defaults")
+@not_with("recommended")
 def test_emulation_has_the_same_scorecard(server, emulation):
     queue = emulation.declare_queue("shared").name if server.name == "rabbitmq" else None
     waiting = TIMING_OUT.get(server.name, [])
@@ -69,6 +71,7 @@ def test_subscription_queue_outlives_its_consumer(server):
 
 
 @on_brokers("broker-j", "rabbitmq:quorum")
+@not_with("recommended")
 def test_groups_are_ignored(server, queue):
     cases.check_groups_are_ignored(server.url, queue)
 

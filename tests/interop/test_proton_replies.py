@@ -99,7 +99,9 @@ def test_session_replies(server, connection, queue):
 
 
 def test_outbox_replies(server, queue, database, outbox):
-    # With Classic's prefix, the queue is a TemporaryQueue, which the outbox refuses.
+    # With Classic's prefix or its transformer, the queue is a TemporaryQueue, which the outbox refuses.
+    if server.profile == "activemq" and server.is_recommended:
+        pytest.skip("the outbox refuses a temporary queue")
     url = server.url + ("?jms.queuePrefix=" if server.profile == "activemq" else "")
     with proton_request(server, queue) as replies, jmsish.connect(url) as connection, outbox.relay(url):
         request = connection.create_session().create_consumer(queue).receive(TIMEOUT)

@@ -12,7 +12,7 @@ import pytest
 
 import jmsish
 from jmsish.types import Array, Timestamp
-from tests.interop.support import TIMEOUT, on_brokers, wait_until
+from tests.interop.support import TIMEOUT, not_with, on_brokers, wait_until
 
 ACCEPT = 1
 REJECT = 2
@@ -459,6 +459,7 @@ def addresses_from_a_client_that_encodes_nothing(topology):
 
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize(("run", "queue_type"), SCENARIOS)
+@not_with("recommended")
 def test_emulation_agrees_with_a_real_node(server, tmp_path, run, queue_type):
     prefix = f"{uuid.uuid4().hex[:12]}."
     with Topology(server.url, prefix, queue_type) as topology:

@@ -1,6 +1,5 @@
 """The manual's workers and the example shops on an empty RabbitMQ 4, with `jms.declare=true` in their URL."""
 
-import json
 import os
 import re
 import subprocess
@@ -11,6 +10,7 @@ from contextlib import contextmanager
 import pytest
 
 import jmsish
+from tests.interop.brokers.rabbitmq import read_recommended_policy
 from tests.interop.loss.declaring_shop import DeclaringShop
 from tests.interop.support import TIMEOUT, on_brokers
 from tests.support.app import run_until, take, take_bodies, wait_for
@@ -92,9 +92,7 @@ def load_worker(source, url):
 @pytest.fixture
 def dead_letter_policy(server, vhost):
     """The page's `DLQ` and policy, and a queue `orders` with RabbitMQ's default delivery limit."""
-    pattern, definition = re.findall(r"'(.*?)'", code_blocks(RABBITMQ_PAGE, "bash")[0])
-    policy = {"pattern": pattern, "definition": json.loads(definition), "apply-to": "queues"}
-    server.manage("PUT", f"policies/{vhost}/dead-letters", policy)
+    server.manage("PUT", f"policies/{vhost}/dead-letters", read_recommended_policy())
     server.declare_queue("DLQ", vhost=vhost, queue_type="quorum", delivery_limit=-1)
     server.declare_queue("orders", vhost=vhost, queue_type="quorum")
 
@@ -115,6 +113,18 @@ def test_subscription_to_an_own_exchange(server, vhost, url):
         jms.send("/exchanges/billing/invoice.paid", "7")
     run_until(worker, processed=1)
     assert archived == [("invoice.paid", "7")]
+
+
+@pytest.mark.usefixtures("dead_letter_policy")
+def test_policy_replaces_the_routing_key_for_a_queues_own_dead_letter_exchange(server, vhost, url):
+    """The page therefore tells users to leave such a queue out."""
+    with jmsish.JMSTemplate(url) as jms:
+        jms.declare_exchange("failures", "fanout")
+        jms.declare_queue("failed")
+        jms.bind_queue("failed", "failures")
+        server.declare_queue("payments", vhost=vhost, dead_letter_exchange="failures", message_ttl=0)
+        jms.send("payments", "late")
+    assert take(url, "failed")[0].annotations["x-routing-key"] == "DLQ"
 
 
 @pytest.mark.usefixtures("dead_letter_policy")

@@ -4,7 +4,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import TIMEOUT, drain, drain_queue, fill, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, slow, wait_until
 from tests.interop.test_artemis_differences import core_client
 from tests.support.app import take
 from tests.support.cli.subscriptions import unique
@@ -115,6 +115,7 @@ def test_text_property_named_cc_is_data(url, connection, create_queue):
 
 
 @on_brokers(*slow("classic", "classic-scheduler-defaults"))
+@not_with("defaults")
 def test_forwarding_does_not_repeat_classics_schedule(url, connection, create_queue):
     source, target = (create_queue() for _ in range(2))
     session = connection.create_session()

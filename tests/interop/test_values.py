@@ -12,6 +12,11 @@ BROKERS = ("artemis", *slow("classic-defaults", "broker-j", "rabbitmq:quorum"))
 DAY = 24 * 3600
 
 
+def has_transformer(server):
+    """Return whether Classic rebuilds each message, with a header and annotations of its own."""
+    return server.profile == "activemq" and server.is_recommended
+
+
 def round_trip(connection, queue, body, **options):
     with connection.create_session() as session:
         session.create_producer(queue).send(body, **options)
@@ -19,10 +24,11 @@ def round_trip(connection, queue, body, **options):
 
 
 @on_brokers(*BROKERS)
-def test_a_time_to_live_of_90_days_arrives_in_full(connection, queue):
+def test_a_time_to_live_of_90_days_arrives_in_full(server, connection, queue):
     received = round_trip(connection, queue, "x", time_to_live=90 * DAY)
     assert received.jms_expiration - received.jms_timestamp == pytest.approx(90 * DAY * 1000, abs=60_000)
-    assert received._source.header().ttl is None
+    if not has_transformer(server):
+        assert received._source.header().ttl is None
 
 
 @on_brokers("artemis")
@@ -51,7 +57,8 @@ def test_text_arrives_without_jms_annotations(server, queue):
     with jmsish.connect(server.url, jms_annotations=False) as connection:
         received = round_trip(connection, queue, "Zürich")
     assert received.text == "Zürich"
-    assert not [name for name in received.annotations if name.startswith("x-opt-jms")]
+    if not has_transformer(server):
+        assert not [name for name in received.annotations if name.startswith("x-opt-jms")]
 
 
 @on_brokers(*BROKERS)

@@ -21,9 +21,10 @@ import org.apache.activemq.store.kahadb.KahaDBPersistenceAdapter;
 
 /**
  * Runs ActiveMQ Classic. Arguments: AMQP port, OpenWire port, data folder, and the capacity of the "full." queues in
- * messages. Without a capacity, the broker keeps its default settings, and so blocks the senders of a full
- * "blocked." queue. The system property "scheduler" enables the scheduler alone. The property "limitedPort" is that of
- * a second AMQP connector, which limits a message to 10 MiB, as the sample configuration of recent releases does.
+ * messages. Without a capacity, the only special queues are the "blocked." ones, which block their senders when full.
+ * The system property "recommended" makes the manual's four settings, and "scheduler" enables the scheduler alone. The
+ * property "limitedPort" is that of a second AMQP connector, which limits a message to 10 MiB, as the sample
+ * configuration of recent releases does.
  */
 public class ClassicBroker {
     /** Allows everything except sending to "forbidden." queues and creating "missing." queues. */
@@ -82,7 +83,13 @@ public class ClassicBroker {
         broker.setDestinationPolicy(new PolicyMap());
         broker.getDestinationPolicy().put(new ActiveMQQueue("blocked.>"), limitedTo(10));
         if (arguments.length > 3) {
-            configure(broker, Long.parseLong(arguments[3]));
+            addSpecialQueues(broker, Long.parseLong(arguments[3]));
+        }
+        if (Boolean.getBoolean("recommended")) {
+            broker.setSchedulerSupport(true);
+            PolicyEntry inOrder = new PolicyEntry();
+            inOrder.setStrictOrderDispatch(true);
+            broker.getDestinationPolicy().setDefaultEntry(inOrder);
             amqp += "?transport.transformer=jms&transport.tcpNoDelay=true";
         }
         broker.addConnector(amqp);
@@ -105,15 +112,11 @@ public class ClassicBroker {
         return policy;
     }
 
-    private static void configure(BrokerService broker, long capacity) throws Exception {
+    private static void addSpecialQueues(BrokerService broker, long capacity) throws Exception {
         // Advisories suspend a connection's flow control. It can stay off, and a full queue then accepts every send.
         broker.setAdvisorySupport(false);
-        broker.setSchedulerSupport(true);
         ((KahaDBPersistenceAdapter) broker.getPersistenceAdapter()).setJournalMaxFileLength(8 * 1024 * 1024);
 
-        PolicyEntry inOrder = new PolicyEntry();
-        inOrder.setStrictOrderDispatch(true);
-        broker.getDestinationPolicy().setDefaultEntry(inOrder);
         broker.getDestinationPolicy().put(new ActiveMQQueue("full.>"), limitedTo(capacity));
         broker.getSystemUsage().setSendFailIfNoSpace(true);
 

@@ -14,6 +14,7 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 
 import jmsish
+from tests.interop.support import SETTINGS
 
 START_TIMEOUT = 240.0
 CAPACITY = 10
@@ -34,7 +35,7 @@ def free_port() -> int:
 class Server(ABC):
     """A broker process that keeps its folder and port across restarts.
 
-    Brokers use their default settings, except for the special queues described at `create_queue`.
+    Unless `is_recommended` is set, brokers use their default settings, except for the special queues of `create_queue`.
     """
 
     name: str
@@ -43,6 +44,8 @@ class Server(ABC):
     """The client profile that should be detected."""
     ready_marker: str
     """The text that the broker prints when it is ready. Some open their port earlier."""
+    is_recommended = SETTINGS == "recommended"
+    """Whether the broker is configured as its page in the manual says."""
     transactions = True
     dead_letter_queue: str | None = None
     queue_prefix = ""

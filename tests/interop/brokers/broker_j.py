@@ -11,6 +11,10 @@ from http.client import HTTPConnection
 from tests.interop import fetch
 from tests.interop.brokers.base import CAPACITY, START_TIMEOUT, Server, free_port
 
+_RECOMMENDED = {"holdOnPublishEnabled": True, "messageGroupType": "STANDARD", "maximumDeliveryAttempts": 10}
+_RECOMMENDED["alternateBinding"] = json.dumps({"destination": "DLQ"})
+"""The manual's settings for a queue."""
+
 
 def _create_on_demand(pattern: str, **attributes: object) -> dict[str, object]:
     return {
@@ -30,14 +34,19 @@ class BrokerJ(Server):
     ready_marker = "BRK-1004"
 
     def configure(self) -> None:
+        settings = _RECOMMENDED if self.is_recommended else {}
+        limit = {"overflowPolicy": "REJECT", "maximumQueueDepthMessages": CAPACITY}
         virtual_host = {
             "type": "DERBY",
             "storePath": "${qpid.work_dir}/derby",
             "nodeAutoCreationPolicies": [
-                _create_on_demand("full[.].*", overflowPolicy="REJECT", maximumQueueDepthMessages=CAPACITY),
-                _create_on_demand("(?!TempTopic|full[.]|missing[.]).*"),
+                _create_on_demand("full[.].*", **limit, **settings),
+                _create_on_demand("(?!TempTopic|full[.]|missing[.]).*", **settings),
             ],
         }
+        if self.is_recommended:
+            # The default period would make a delayed message up to 30 seconds late.
+            virtual_host.update(queues=[{"name": "DLQ", "durable": True}], housekeepingCheckPeriod=100)
         forbid = {"objectType": "EXCHANGE", "operation": "PUBLISH", "attributes": {"ROUTING_KEY": "forbidden.*"}}
         rules = [
             {"identity": "ALL", "outcome": "DENY", **forbid},
@@ -77,6 +86,7 @@ class DefaultBrokerJ(BrokerJ):
 
     name = "broker-j-defaults"
     title = f"Broker-J {fetch.BROKER_J}, default settings"
+    is_recommended = False
 
     @property
     def url(self) -> str:

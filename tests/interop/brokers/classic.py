@@ -6,6 +6,7 @@ from pathlib import Path
 
 from tests.interop import fetch
 from tests.interop.brokers.base import CAPACITY, Server, free_port
+from tests.interop.support import SETTINGS
 
 
 class Classic(Server):
@@ -15,6 +16,7 @@ class Classic(Server):
     profile = "activemq"
     title = f"ActiveMQ Classic {fetch.CLASSIC}"
     ready_marker = "broker ready"
+    is_recommended = SETTINGS != "defaults"
     dead_letter_queue = "ActiveMQ.DLQ"
     queue_prefix = "queue://"
     _arguments: tuple[str, ...] = (str(CAPACITY),)
@@ -28,7 +30,7 @@ class Classic(Server):
     def command(self) -> list[str]:
         class_path = fetch.classic(Path(__file__).with_name("ClassicBroker.java"))
         arguments = [str(self.port), str(self.openwire_port), str(self.folder / "data"), *self._arguments]
-        options = [f"-DlimitedPort={self.limited_port}", *self._java_options]
+        options = [f"-DlimitedPort={self.limited_port}", f"-Drecommended={self.is_recommended}", *self._java_options]
         return [*fetch.JAVA, *options, "-cp", class_path, "ClassicBroker", *arguments]
 
 
@@ -37,6 +39,7 @@ class DefaultClassic(Classic):
 
     name = "classic-defaults"
     title = f"ActiveMQ Classic {fetch.CLASSIC}, default settings"
+    is_recommended = SETTINGS == "recommended"
     _arguments = ()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import re
 import socket
 import subprocess
 import time
@@ -24,9 +25,18 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 import jmsish
 from tests.interop import fetch
 from tests.interop.brokers.base import CAPACITY, START_TIMEOUT, Server, free_port
+from tests.interop.support import ROOT
 
 # Bind Erlang distribution to loopback, and stop idle schedulers from busy-waiting.
 _ERLANG_OPTIONS = "-kernel inet_dist_use_interface {127,0,0,1} +S 2:2 +sbwt none +sbwtdcpu none +sbwtdio none"
+
+
+def read_recommended_policy() -> dict[str, object]:
+    """Return the manual's policy, which sends whatever RabbitMQ gives up on to the queue `DLQ`."""
+    page = (ROOT / "docs/brokers/rabbitmq.md").read_text(encoding="utf-8")
+    pattern, definition = re.findall(r"'(.*?)'", page.partition("rabbitmqctl set_policy")[2])[:2]
+    # The priority lets a test's own policy take precedence.
+    return {"pattern": pattern, "definition": json.loads(definition), "apply-to": "queues", "priority": -1}
 
 
 class _Node(Server):
@@ -82,7 +92,7 @@ class _Node(Server):
 
 
 class RabbitMQ(_Node):
-    """RabbitMQ 4 with the management API. As by default, queues have no dead-letter exchange."""
+    """RabbitMQ 4 with the management API. Queues have a dead-letter exchange only if `is_recommended` is set."""
 
     name = profile = "rabbitmq"
     title = f"RabbitMQ {fetch.RABBITMQ}"
@@ -92,6 +102,15 @@ class RabbitMQ(_Node):
 
     _plugins = "rabbitmq_management"
     _settings: tuple[str, ...] = ()
+
+    def __enter__(self):
+        with ExitStack() as stack:
+            stack.push(super().__enter__())
+            if self.is_recommended and self._seed is self:
+                self.declare_queue("DLQ", queue_type="quorum", delivery_limit=-1)
+                self.manage("PUT", "policies/%2F/dead-letters", read_recommended_policy())
+            stack.pop_all()
+        return self
 
     def kill(self) -> None:
         """Wait until every quorum queue is registered on disk; RabbitMQ cannot recover one before that."""

@@ -370,7 +370,7 @@ def test_order_after_a_smaller_prefetch_needs_strict_order_dispatch(server, queu
             wait_for(lambda consumer=consumer, unread=unread: len(consumer._core.buffer) == unread)
     received += drain_queue(server.url, queue, 8)
     assert sorted(received) == bodies
-    assert (received == bodies) == (server.name == "classic")
+    assert (received == bodies) == server.is_recommended
 
 
 @on_brokers("classic")

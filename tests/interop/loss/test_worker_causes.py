@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import jmsish
-from tests.interop.support import JAVA_BROKERS, REAL_BROKERS, TIMEOUT, drain_queue, fill, on_brokers, slow
+from tests.interop.support import JAVA_BROKERS, REAL_BROKERS, TIMEOUT, drain_queue, fill, not_with, on_brokers, slow
 from tests.support.app import record_waits, restart_after_crashes, take, wait_for
 
 all_brokers = on_brokers(*REAL_BROKERS, "bundled")
@@ -291,7 +291,8 @@ def test_requeued_copy_keeps_its_identity_and_is_not_early(server):
         jms.send(flow.source, message, time_to_live=600)
         jms.send(flow.source, "next")
     flow.run(2)
-    flow.check(["flaky", "next"] if server.name == "broker-j" else ["next", "flaky"])  # it refuses the copy
+    refuses_copy = server.name == "broker-j" and not server.is_recommended
+    flow.check(["flaky", "next"] if refuses_copy else ["next", "flaky"])
     assert [each[:3] for each in seen] == [(n, message.jms_message_id, message.jms_expiration) for n in (1, 2, 3)]
     assert all(later[3] - earlier[3] >= 0.2 for earlier, later in zip(seen, seen[1:], strict=False))
 
@@ -334,6 +335,7 @@ def test_dead_letter_is_not_routed_by_cc(server):
 
 
 @on_brokers("classic")
+@not_with("defaults")
 def test_dead_letter_is_not_scheduled_again(server):
     flow = Flow(server)
     flow.listen(lambda body, context: 1 / 0, max_attempts=1)

@@ -10,7 +10,7 @@ import pytest
 import jmsish
 from jmsish.contrib.relay import group_sender, loop, sender
 from tests.interop.brokers import CAPACITY
-from tests.interop.support import TIMEOUT, drain_queue, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, drain_queue, not_with, on_brokers, slow, wait_until
 from tests.support.outbox.projects import SQLAlchemyProject
 
 BROKERS = ("artemis", "rabbitmq:quorum", *slow("rabbitmq:classic", "classic", "broker-j"))
@@ -127,6 +127,7 @@ def test_late_confirmation_is_reported_and_causes_no_second_copy(server, project
 
 @on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic", "artemis", "classic", "broker-j-defaults"))
 @both_orders
+@not_with("defaults")
 def test_delayed_row_is_never_early_and_holds_up_no_other(server, project, queue, connection, order):
     """On RabbitMQ the relay keeps the row, and elsewhere the broker does."""
     if server.profile == "broker-j":

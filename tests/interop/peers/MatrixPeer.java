@@ -1,4 +1,5 @@
-// Usage: MatrixPeer URL IN OUT. Receives from IN until the case "last" and sends a copy of each message to OUT.
+// Usage: MatrixPeer URL IN OUT [OUT_URL]. Receives from IN until the case "last" and sends a copy of each message to
+// OUT, which is on the same broker unless OUT_URL names another.
 // Prints one line of JSON per message, describing it as received and its copy as sent.
 // A value is [class, value]. Bytes, and the bits of floating-point numbers widened to double, are in hexadecimal.
 
@@ -49,16 +50,19 @@ public final class MatrixPeer {
 
     public static void main(String[] arguments) throws Exception {
         String options = "?jms.sendTimeout=10000&jms.requestTimeout=10000&jms.deserializationPolicy.allowList=*";
-        try (Connection connection = new JmsConnectionFactory(arguments[0] + options).createConnection()) {
-            connection.start();
-            Session session = connection.createSession();
-            MessageConsumer consumer = session.createConsumer(session.createQueue(arguments[1]));
+        String outUrl = arguments[arguments.length > 3 ? 3 : 0];
+        try (Connection in = new JmsConnectionFactory(arguments[0] + options).createConnection();
+                Connection out = new JmsConnectionFactory(outUrl + options).createConnection()) {
+            in.start();
+            Session source = in.createSession();
+            MessageConsumer consumer = source.createConsumer(source.createQueue(arguments[1]));
+            Session session = out.createSession();
             new MatrixPeer(session, session.createProducer(session.createQueue(arguments[2]))).answer(consumer);
         }
     }
 
     private void answer(MessageConsumer consumer) throws JMSException {
-        for (Message received; (received = consumer.receive(TIMEOUT)) != null;) {
+        for (Message received; (received = receiveReadable(consumer)) != null;) {
             String name = received.getStringProperty(CASE);
             if (name.equals(LAST)) {
                 return;
@@ -73,6 +77,19 @@ public final class MatrixPeer {
             System.out.println("{" + line + "}");
         }
         throw new IllegalStateException("the last message did not arrive");
+    }
+
+    private static Message receiveReadable(MessageConsumer consumer) throws JMSException {
+        while (true) {
+            try {
+                return consumer.receive(TIMEOUT);
+            } catch (JMSException error) {
+                // Text that is not UTF-8 is consumed, and so is missing from the output.
+                if (!String.valueOf(error.getMessage()).startsWith("Cannot decode String")) {
+                    throw error;
+                }
+            }
+        }
     }
 
     // --- copying
@@ -240,7 +257,8 @@ public final class MatrixPeer {
         } else if (value instanceof List) {
             return "[\"List\", " + list((List<?>) value) + "]";
         }
-        return "[" + text(value.getClass().getSimpleName()) + ", " + scalar(value) + "]";
+        String name = value instanceof Binary ? "byte[]" : value.getClass().getSimpleName();
+        return "[" + text(name) + ", " + scalar(value) + "]";
     }
 
     private static String scalar(Object value) {
