@@ -48,12 +48,14 @@ CLASSIC = ("classic", "classic-defaults")
 RABBITMQ_QUEUES = ("rabbitmq:quorum", "rabbitmq:classic")
 BROKERS = ("artemis", *CLASSIC, "broker-j", "broker-j-defaults", *RABBITMQ_QUEUES, "bundled")
 ROUTES = ("jmsish>jmsish", "jmsish>proton", "proton>jmsish", "jmsish>qpid-jms", "qpid-jms>jmsish")
+SPECIAL_ROUTES = dict.fromkeys(RABBITMQ_QUEUES, (*ROUTES, "jmsish>pika", "pika>jmsish"))
+SPECIAL_ROUTES["broker-j-defaults"] = ("jmsish>jmsish",)  # The other clients are not set up for its login.
 IN_CI = {("classic", "jmsish>jmsish"), ("rabbitmq:quorum", "jmsish>jmsish"), ("rabbitmq:classic", "pika>jmsish")}
 
 
 def list_rows():
     for broker in BROKERS:
-        for route in ROUTES + ("jmsish>pika", "pika>jmsish") * (broker in RABBITMQ_QUEUES):
+        for route in SPECIAL_ROUTES.get(broker, ROUTES):
             for mode in DeliveryMode:
                 is_in_ci = (broker, route) in IN_CI and mode is DeliveryMode.PERSISTENT
                 marks = () if is_in_ci else pytest.mark.slow
@@ -61,7 +63,9 @@ def list_rows():
 
 
 def check_route(server, route, mode, restarts=False):
-    known = {"activemq": CLASSIC_TRANSFORMER * server.is_recommended, "rabbitmq": RABBITMQ}.get(server.profile, [])
+    known = RABBITMQ if server.profile == "rabbitmq" else []
+    if server.profile == "activemq" and server.is_recommended:
+        known = CLASSIC_TRANSFORMER
     patterns = [
         each.cases
         for each in known
