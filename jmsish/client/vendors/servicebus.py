@@ -36,7 +36,8 @@ def convert_outcome(outcome: DeliveryState) -> DeliveryState:
 
     Service Bus treats modified with undeliverable-here as "defer", which hides the message from ordinary consumers.
     """
-    if isinstance(outcome, Rejected) or (isinstance(outcome, Modified) and outcome.undeliverable_here):
+    is_undeliverable = isinstance(outcome, Modified) and outcome.undeliverable_here
+    if isinstance(outcome, Rejected) or is_undeliverable:
         reason = "the consumer could not process the message"
         return Rejected(AmqpError(_DEAD_LETTER, reason, {Symbol("DeadLetterReason"): reason}))
     return outcome
