@@ -338,6 +338,21 @@ class TestReceiving:
 
 @java_brokers
 class TestTransactions:
+    @pytest.mark.parametrize("ending", ["commit", "rollback", "close"])
+    def test_reply_queue_is_deleted_after_the_transaction_that_read_it(self, server, connection, queue, ending):
+        session, other = connection.create_session(transacted=True), connection.create_session()
+        replies = session.create_temporary_queue()
+        with other.create_producer(replies) as producer:
+            producer.send("reply")
+        with session.create_consumer(replies) as consumer:
+            assert consumer.receive(timeout=TIMEOUT).body == "reply"
+        replies.delete()
+        session.create_producer(queue).send("result")
+        getattr(session, ending)()
+        other.create_producer(queue).send("end")
+        expected = ["result", "end"] if ending == "commit" else ["end"]
+        assert drain_queue(server.url, queue, len(expected)) == expected
+
     def test_commit_after_producer_and_consumer_close(self, server, connection, queue):
         fill(server.url, queue, BODIES)
         target = server.create_queue()

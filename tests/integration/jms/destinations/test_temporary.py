@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 import jmsish
+from jmsish.testing import cut
 from tests.support.jms.api import Api
 from tests.support.jms.blocking import unwrap
 from tests.support.jms.steps import expect, result_or_error, send
@@ -190,3 +191,60 @@ async def test_connection_close_deletes_all_its_queues(api: Api) -> None:
         for queue in queues:
             with pytest.raises(jmsish.InvalidDestinationError):
                 api.broker.queue(queue.name)
+
+
+async def read_in_transaction(connection: Any, destination: Any) -> Any:
+    """Return a session that has received one message from the destination, and has closed its consumer."""
+    session = await connection.create_session(transacted=True)
+    consumer = await session.create_consumer(destination)
+    await (await (await connection.create_session()).create_producer(destination)).send("reply")
+    await expect(consumer, "reply")
+    await consumer.close()
+    return session
+
+
+async def wait_until_deleted(api: Api) -> None:
+    def list_nodes() -> list[str]:
+        names = [each.name for each in (*api.broker.queues(), *api.broker.exchanges())]
+        return [name for name in names if "temporary" in name]
+
+    await api.eventually(lambda: not list_nodes(), lambda: f"{list_nodes()} still exist")
+
+
+@pytest.mark.parametrize("destination_type", DESTINATION_TYPES)
+@pytest.mark.parametrize("ending", ["commit", "rollback", "close"])
+async def test_delete_waits_for_the_transaction_that_read_it(api: Api, destination_type: str, ending: str) -> None:
+    env = await create_client(api)
+    results = api.broker.declare_queue("results")
+    destination = await create_temporary(env, destination_type)
+    session = await read_in_transaction(env.connection, destination)
+    await destination.delete()
+    assert is_error(await result_or_error(env.session.create_consumer(destination)), jmsish.InvalidDestinationError)
+    await (await session.create_producer("results")).send("result")
+    await getattr(session, ending)()
+    assert results.depth == (1 if ending == "commit" else 0)
+    await wait_until_deleted(api)
+
+
+async def test_delete_waits_for_each_transaction_that_read_it(api: Api) -> None:
+    env = await create_client(api)
+    queue = await env.session.create_temporary_queue()
+    sessions = [await read_in_transaction(env.connection, queue) for _ in range(2)]
+    await queue.delete()
+    for session in sessions:
+        await api.round_trip(env.connection)
+        await session.commit()
+    await wait_until_deleted(api)
+
+
+@pytest.mark.slow
+async def test_reconnect_does_not_restore_a_queue_whose_deletion_waits(api: Api) -> None:
+    connection = await api.connect(f"failover:({api.url})")
+    queue = await (await connection.create_session()).create_temporary_queue()
+    session = await read_in_transaction(connection, queue)
+    await queue.delete()
+    cut(unwrap(connection))
+    with pytest.raises((jmsish.TransactionRolledBackError, jmsish.TransactionInDoubtError)):
+        await session.commit()
+    await connection.create_session()
+    await wait_until_deleted(api)
