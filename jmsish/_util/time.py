@@ -25,6 +25,10 @@ _before_freeze = getattr(sys.modules.get("freezegun.api"), "real_monotonic", tim
 _real = partial(_unless_patched(_before_freeze, lambda: time.monotonic_ns() / 1e9))
 monotonic: Callable[[], float] = _real
 
+_counter = getattr(sys.modules.get("freezegun.api"), "real_perf_counter", time.perf_counter)
+perf_counter: Callable[[], float] = partial(_unless_patched(_counter, lambda: time.perf_counter_ns() / 1e9))
+"""Keeps running like ``monotonic``, but resolves microseconds on Windows too."""
+
 time_of_day: Callable[[], float] = _unless_patched(time.time, lambda: time.time_ns() / 1e9)
 """Returns the seconds since the epoch. This clock does stop under freezegun."""
 

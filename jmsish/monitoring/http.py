@@ -18,9 +18,9 @@ from http import HTTPStatus
 from http.client import HTTPException
 from http.server import BaseHTTPRequestHandler
 from io import BufferedIOBase
-from time import monotonic
 from typing import Any, Final, NamedTuple
 
+from jmsish._util.time import monotonic
 from jmsish.drivers.threads import Wakeup, log_exception, start_daemon
 
 MAX_CONNECTIONS: Final = 32

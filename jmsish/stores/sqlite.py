@@ -13,10 +13,10 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from itertools import chain
 from pathlib import Path
-from time import monotonic
 from typing import Any, Final
 from zlib import crc32
 
+from jmsish._util.time import monotonic
 from jmsish.broker.store_records import Changes, MessageRecord, StoredState, StoreError
 from jmsish.stores.directory import (
     COPY_NAME,

@@ -16,6 +16,7 @@ from jmsish.broker.common import downloads
 from jmsish.broker.emulation import servicebus
 from jmsish.broker.router import ingress
 from jmsish.broker.security import throttle
+from jmsish.drivers.threads import SpinWait
 from jmsish.stores.sqlite import SqliteStore
 from jmsish.testing import RouterNetwork, VirtualClock
 from tests.support.protocol.frames import RECEIVER, composite
@@ -238,6 +239,19 @@ def test_advance_does_not_wait_for_a_disk_that_fails(times, start, open_session,
 
 
 # --- the network's time
+
+
+def test_socket_stops_spinning(times):
+    """A thread that spins until its next input runs no timer, and lets no timeout end."""
+    polls = []
+
+    def find_nothing(timeout):
+        polls.append(timeout)
+        assert len(polls) <= 2
+        time.sleep(BRIEF)  # longer than any spin
+        return []
+
+    assert SpinWait().poll(find_nothing) == []
 
 
 def test_throttled_login_is_answered(start, monkeypatch):
