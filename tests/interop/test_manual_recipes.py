@@ -10,7 +10,7 @@ from jmsish.cli.main import main
 from tests.interop.support import TIMEOUT, drain, drain_queue, fill, on_brokers, slow, wait_until
 from tests.interop.test_replay import create_queue as create_queue
 from tests.interop.test_replay import url as url
-from tests.support.app import take_bodies
+from tests.support.app import run_until, take_bodies
 from tests.support.cli.subscriptions import unique
 from tests.support.scenarios.manual_scenarios import CorrectionRecipe, ManualScenarios
 
@@ -107,6 +107,33 @@ def test_changing_a_subscription_leaves_the_new_one_its_events(server):
         consumer.close()
         session.unsubscribe(old)
         assert drain(session.create_durable_consumer(topic, new), 1) == ["event"]
+
+
+@on_brokers(*slow("rabbitmq:quorum"))
+def test_converting_a_queue_to_a_single_active_consumer(url):
+    name, exchange, handled = unique("orders"), unique("shop"), []
+
+    def fail(body: str):
+        handled.append(body)
+        raise ValueError(body)
+
+    worker = jmsish.Worker(url, declare=True)
+    worker.listener(name, retry="requeue", backoff=0.05, max_attempts=2)(fail)
+    with jmsish.JMSTemplate(url) as jms:
+        jms.declare_queue(name)
+        jms.declare_exchange(exchange, "fanout")
+        jms.bind_queue(name, exchange)
+        jms.send(f"/exchanges/{exchange}", "before")
+        run_until(worker, dead_lettered=1)
+        wait_until(lambda: jms.queue_info(name).consumer_count == 0, "the end of the consumer")
+        assert jms.queue_info(name).available == 0
+        jms.delete_queue(name)
+        jms.declare_queue(name, exclusive_consumer=True)
+        jms.bind_queue(name, exchange)
+        jms.send(f"/exchanges/{exchange}", "after")
+        run_until(worker, dead_lettered=1)
+    assert handled == ["before", "before", "after", "after"]
+    assert drain_queue(url, f"{name}.dead", 2) == ["before", "after"]
 
 
 class TestMoveSaysWhatItHasLeft:
