@@ -96,7 +96,8 @@ class Server(ABC):
                 `missing` (does not exist and is not created on demand). Artemis and `DefaultClassic` also have
                 `blocked` (blocks senders when full), and Artemis has `delayed` (a redelivery delay of 500 ms),
                 `postponed` (one of an hour), `latest` (a last-value queue with the key `key`), `retained`
-                (non-destructive), `retained-latest` (both) and `unbrowsable` (no permission to browse).
+                (non-destructive), `retained-latest` (both), `paged` (keeps few messages in memory) and `unbrowsable`
+                (no permission to browse).
         """
         name = f"{behaviour}.{uuid.uuid4().hex[:12]}"
         if behaviour != "missing":
