@@ -84,7 +84,7 @@ class BaseContext(FactoryMethods):
 
     @property
     def exception_listener(self) -> ExceptionListener | None:
-        """A function that receives errors that no call can raise, such as a lost connection; or None."""
+        """A function that receives errors that no call raises or that stop a message listener; or None."""
         return self._connection.exception_listener
 
     @exception_listener.setter

@@ -55,9 +55,18 @@ class Notifier:
         if not (self._connection.closed or would_log_twice):
             self._notify(error)
 
-    def report_unless_raised(self, error: JMSError) -> None:
-        """Report the error that has just ended a link, a session or the connection, unless a waiting call raises it."""
-        if not self._connection.closed:
+    def report_end(self, error: JMSError, *, is_raised: bool, stops_listener: bool) -> None:
+        """Report the error that has just ended a link, a session or the connection, unless a call raises it.
+
+        Args:
+            error: The error, which must already have ended the waits that it affects.
+            is_raised: Whether it is known to reach a caller. Otherwise `waiting_calls` finds out.
+            stops_listener: Whether a message listener gets no more messages. The error is then always reported,
+                because an exception in a listener is only logged, and the application makes no further call.
+        """
+        if stops_listener:
+            self.report(error)
+        elif not (is_raised or self._connection.closed):
             self.waiting_calls.report_unless_raised(error)
 
     def _notify(self, error: JMSError) -> None:
