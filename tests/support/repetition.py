@@ -5,7 +5,11 @@ from collections import defaultdict
 
 ALTERNATIVES = [("sync", "aio"), ("threads", "asyncio"), ("vm", "tcp")]
 # The scenarios of sessions and the tests of the drivers are absent, because there each API has code of its own.
-FOLDERS = ("tests/generated/sweep/", *(f"tests/integration/{name}/" for name in ("app", "cli", "router", "testing")))
+FOLDERS = (
+    "tests/generated/sweep/",
+    "tests/generated/accounting/test_faults.py",
+    *(f"tests/integration/{name}/" for name in ("app", "cli", "router", "testing")),
+)
 
 
 def find_repetitions(items):

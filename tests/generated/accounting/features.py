@@ -57,12 +57,15 @@ FEATURES = {
     "held_claim": (False, True),
     "cancelled_call": (False, True),
     "back_pressure": (None, "slow_stop", "paused_message", "freeze"),
+    "full_output": (False, True),
+    "liveness": (False, True),
 }
 
 _NOT_FOR_LISTS = {
     **{name: FEATURES[name][1:] for name in ("typed", "output", "batch_size", "concurrency", "prefetch")},
     # These need a reply, or sends in the broker's transaction.
     "incident": ["session_limit", "refused_commits", "refused_sends"],
+    "full_output": [True],
     "cancelled_call": [True],
     "back_pressure": FEATURES["back_pressure"][1:],  # a list sends through the outbox, so only the relay meets it
 }

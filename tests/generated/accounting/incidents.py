@@ -5,12 +5,13 @@ import threading
 import time
 from collections import Counter
 from contextlib import contextmanager
+from itertools import product
 from logging.handlers import BufferingHandler
 
 import pytest
 
 import jmsish
-from tests.support.app import TIMEOUT, hold_gil, take_bodies, wait_for
+from tests.support.app import TIMEOUT, hold_gil, run_until, take_bodies, wait_for
 from tests.support.presettled import send_presettled
 from tests.support.scenarios.blame_scenarios import Site
 from tests.support.worker_time import WorkerTime
@@ -252,6 +253,48 @@ class Incident(Site):
             for events in (calls, outputs):
                 own = [number for number in events if number % 2 == group]
                 assert own == sorted(own), f"a group was reordered: calls {calls}, outputs {outputs}"
+
+    def full_output(self):
+        """Clean stops while the target refuses sends keep each group's order. The target must have a length limit."""
+        orders = range(150 if self._is_real else 20)  # a real queue can take a whole batch beyond its limit
+        steps = ("placed", "cancelled")
+        outputs = []
+        # Artemis withholds credit for a full queue, so there only the timeout leads to a pause.
+        worker = self._api.Worker(self.url, **self._options, send_timeout=0.5)
+
+        # Only some messages have a send, so the others can finish while the target is full.
+        @self.listen(worker, **self._flow)
+        def handle(body: str, context):
+            self._calls.append(body)
+            if body.endswith("placed"):
+                context.send(self.target, body)
+
+        with jmsish.connect(self.url) as connection:
+            session = connection.create_session()
+            producer = session.create_producer(self.source)
+            for _ in range(40):  # these let an automatic batch grow
+                producer.send("other")
+            for order, step in product(orders, steps):
+                producer.send(f"{order} {step}", properties={"JMSXGroupID": f"order {order}"})
+            for _ in range(2):  # a quorum queue keeps the order through two returns
+                run_until(worker, paused=1)
+            # One more message for each group shows when its earlier ones have come for the last time.
+            for order in orders:
+                producer.send(f"{order} archived", properties={"JMSXGroupID": f"order {order}"})
+            reader = session.create_consumer(self.target)
+
+            def collect():
+                outputs.extend(each.body for each in iter(reader.receive_no_wait, None))
+                return len(set(outputs)) == len({call for call in self._calls if "archived" in call}) == len(orders)
+
+            with worker:
+                wait_for(collect)
+                is_transacted = worker.health.transactional
+            collect()
+        for order in orders:
+            calls = [call.split()[1] for call in self._calls if call.startswith(f"{order} ")]
+            assert calls[-3:] == [*steps, "archived"], f"order {order} was handled as {calls}"
+        assert len(outputs) == len(orders) or not is_transacted, f"outputs were duplicated: {outputs}"
 
     def session_limit(self):
         """A worker with as many units as the connection has sessions can still reply."""

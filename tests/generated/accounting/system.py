@@ -20,6 +20,7 @@ from tests.generated.accounting.deployment import Deployment, has_stopped
 from tests.generated.accounting.held_claim import outlast_held_claim
 from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.ledger import GROUPS, ORDERS, Item, Ledger
+from tests.generated.accounting.liveness import FAULTS, MODES, URLS, Liveness
 from tests.generated.accounting.service import MAX_FAULTS, Service
 from tests.support.app import TIMEOUT, blocking_api, wait_for
 from tests.support.relay import Relay
@@ -48,6 +49,7 @@ class System:
     def __init__(self, features, database_url, server, stack, declares):
         self.features, self._server, self._stack, self._declares = features, server, stack, declares
         self._is_transacted = server.transactions if server else features.broker in ("jmsish", "artemis")
+        self._can_share_commits = self._is_transacted and (server is None or server.name == "artemis")
         self.prefix = f"{uuid.uuid4().hex[:8]}-"
         self._choose = choose = random.Random(features.seed)
         self.api = stack.enter_context(blocking_api("sync" if features.api == "threads" else "aio"))
@@ -167,8 +169,7 @@ class System:
     @property
     def reads_events_serially(self):
         """Whether the source allows only one consumer, which the units of a listener could not share."""
-        can_share_commits = self._server is None or self._server.name == "artemis"
-        shares_consumer = not self._is_transacted or (self.features.batch_size == "shared" and can_share_commits)
+        shares_consumer = not self._is_transacted or (self.features.batch_size == "shared" and self._can_share_commits)
         return self.features.source == "topic" or (self.features.source == "durable" and not shares_consumer)
 
     def topic(self, order):
@@ -237,6 +238,10 @@ class System:
         self._check()
         if self.features.incident:
             self._run_incident()
+        if self.features.full_output:
+            self._run_full_output()
+        if self.features.liveness:
+            self._run_liveness(patience)
         if self.features.held_claim:
             outlast_held_claim(self)
         if self.features.cancelled_call:
@@ -258,6 +263,32 @@ class System:
         queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
         with Incident(url, queues, self.api, self.flow, self._options, is_real=self._server is not None) as incident:
             getattr(incident, self.features.incident)(**arguments)
+
+    def _run_full_output(self):
+        broker = self._server or self._broker
+        source, target, dead = (f"{kind}.{self.prefix}output" for kind in ("in", "full", "dead"))
+        for name in (source, dead):
+            broker.declare_queue(name)
+        broker.declare_queue(target, **{"limited": True} if self._server else SINK_LIMITS["reject"])
+        url, is_real = (self._server or self._broker.listen()).url, self._server is not None
+        # Classic keeps the order of returned messages only for a queue's last consumer, and Broker-J ignores groups.
+        flow = self.flow | ({"concurrency": 1} if is_real and self._server.name in ("classic", "broker-j") else {})
+        with Incident(url, (source, target, dead), self.api, flow, self._options, is_real) as incident:
+            incident.full_output()
+
+    def _run_liveness(self, patience):
+        def create():
+            queues = [f"{self.prefix}{uuid.uuid4().hex[:8]}.{purpose}" for purpose in ("in", "out", "dead")]
+            for name in queues:
+                (self._server or self._broker).declare_queue(name)
+            fault, url_kind = self._choose.choice(FAULTS), self._choose.choice(list(URLS))
+            return Liveness(url, queues, self.api, self.flow, self._options, fault, url_kind, patience)
+
+        url = (self._server or self._broker.listen()).url
+        with create() as liveness:
+            liveness.session_listener(self._choose.choice(MODES if self._is_transacted else MODES[1:]))
+        with create() as liveness:
+            liveness.worker(self._can_share_commits)
 
     def _publish(self):
         features, choose, sends = self.features, self._choose, []

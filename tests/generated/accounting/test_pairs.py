@@ -21,6 +21,8 @@ TESTED = [each if each in HELD else Features(**vars(each) | {"held_claim": False
 # So do cancelled calls.
 CANCELLED = list({(each.database, each.api): each for each in TESTED if each.cancelled_call}.values())
 TESTED = [each if each in CANCELLED else Features(**vars(each) | {"cancelled_call": False}) for each in TESTED]
+# These two have tests of their own, which need no system around them.
+TESTED = [Features(**vars(each) | {"full_output": False, "liveness": False}) for each in TESTED]
 # Back pressure and long jobs are hardest on a shared commit, which no pair of features selects. A freeze is too long.
 PLAIN = {name: values[0] for name, values in FEATURES.items()} | {"database": None, "seed": 0}
 SHARED = PLAIN | {"batch_size": "shared", "concurrency": 3, "full": "trickle"}
