@@ -9,6 +9,7 @@ import uuid
 from collections import deque
 from contextlib import ExitStack, closing, nullcontext, redirect_stderr, redirect_stdout
 from itertools import groupby
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import jmsish
@@ -42,6 +43,9 @@ def run(features, database_url, server=None, patience=TIMEOUT, declares=False):
     It has lost a message if nothing arrives for `patience` seconds. With `declares`, the client creates the queues.
     """
     with ExitStack() as stack:
+        # A storm makes the worker back off, which would take most of a minute with the real maximum.
+        for api in ("sync", "aio"):
+            stack.enter_context(patch(f"jmsish.{api}.worker.unit._MAX_RECOVERY_DELAY", 0.2))
         System(features, database_url, server, stack, declares or features.broker == "rabbitmq").run(patience)
 
 
