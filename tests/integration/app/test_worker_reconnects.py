@@ -27,7 +27,7 @@ def lose_connection(worker, delays):
     """Cut the connection of an idle worker, and wait until it is idle again."""
     supervisor, count = worker._supervisor, len(delays)
     wait_for(supervisor.read_idle)
-    cut(supervisor.connection._connection)
+    cut(getattr(worker, "_target", worker))  # The asyncio worker is inside a blocking wrapper.
     wait_for(lambda: len(delays) > count and worker.health.healthy)
 
 
