@@ -5,6 +5,7 @@ run in real time, whatever that clock does.
 """
 
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 
@@ -13,15 +14,18 @@ import pytest
 import jmsish
 from jmsish._util.time import monotonic
 from jmsish.broker.common import downloads
-from jmsish.broker.emulation import servicebus
+from jmsish.broker.common.errors import Rejection
+from jmsish.broker.emulation import rabbitmq_dead_letters, servicebus
 from jmsish.broker.router import ingress
+from jmsish.broker.router.connection import accept_link
 from jmsish.broker.security import throttle
 from jmsish.drivers.threads import SpinWait
 from jmsish.stores.sqlite import SqliteStore
 from jmsish.testing import RouterNetwork, VirtualClock
-from tests.support.protocol.frames import RECEIVER, composite
+from jmsish.types import Symbol
+from tests.support.protocol.frames import RECEIVER, SENDER, composite
 from tests.support.protocol.raw import SocketTransport
-from tests.support.router.raw import raw_clients
+from tests.support.router.raw import raw_clients, text
 
 pytestmark = pytest.mark.slow
 
@@ -144,6 +148,20 @@ def test_receive_finds_a_message_whose_redelivery_delay_has_ended(times, start, 
     assert consumer.receive_no_wait().body == "order"
 
 
+@replaced_clocks
+def test_receive_finds_the_last_of_many_expired_messages(times, start, open_session):
+    broker = start(queues={"orders": {"expiry_address": "late"}, "late": {}})
+    broker._broker.jobs.size = 1  # one message for each step
+    session = open_session(broker, transacted=True)
+    consumer = session.create_consumer("late", selector="number = 49")
+    producer = session.create_producer("orders")
+    for number in range(50):
+        producer.send("order", time_to_live=times.period, properties={"number": number})
+    session.commit()
+    times.pass_period()
+    assert consumer.receive_no_wait().body == "order"
+
+
 def test_depth_leaves_out_an_expired_message(times, start, open_session):
     broker = start()
     queue = broker.declare_queue("orders")
@@ -184,6 +202,38 @@ def test_freeze_has_expired(times, start):
         times.pass_period()
 
 
+def test_freeze_has_stopped_waiting_for_another(times, start):
+    broker = start(exchanges={"events": {"type": "fanout"}})
+
+    def freeze():
+        with broker.freeze("events", timeout=times.period):
+            pass
+
+    with ThreadPoolExecutor() as pool, broker.freeze("events", max_hold=times.period + 10 * 3600):
+        waiting = pool.submit(freeze)
+        wait_until(lambda: waiting.done() or len(broker._broker.freezes._by_owner) == 2)
+        times.pass_period()
+        broker.queues()  # only a request shows the broker that a plain clock has jumped
+        assert isinstance(waiting.exception(TIMEOUT), jmsish.FreezeTimeoutError)
+
+
+def test_dynamic_queue_ends_with_its_last_link(start):
+    """Its timer is due at once, so it must run although the clock stands still."""
+    broker = start()
+    target = composite("target", dynamic=True, dynamic_node_properties={Symbol("auto-delete"): True})
+    with raw_clients(broker.url) as [client]:
+        fields = {"source": composite("source"), "target": target, "initial_delivery_count": 0}
+        client.send_frame("attach", name="creator", handle=0, role=SENDER, **fields)
+        client.expect("attach")
+        [queue] = broker.queues()
+        client.attach(queue.name, 1, RECEIVER)
+        for handle in (0, 1):
+            assert len(broker.queues()) == 1
+            client.send_frame("detach", handle=handle, closed=True)
+            client.expect("detach", skip=("flow",))
+        assert broker.queues() == []
+
+
 def test_detached_subscription_has_expired(times, start):
     broker = start()
     seconds = max(times.period, 1)  # the protocol's unit
@@ -197,6 +247,36 @@ def test_detached_subscription_has_expired(times, start):
         times.period = seconds / 1.4
         times.pass_period()
         assert broker.subscriptions() == []
+
+
+def test_receive_finds_a_dead_letter_that_rabbitmq_has_expired(times, start, open_session):
+    broker = start("rabbitmq")
+    with jmsish.JMSTemplate(broker.url) as jms:
+        jms.declare_queue("orders")
+        arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "orders"}
+        jms.declare_queue("waiting", arguments={"x-message-ttl": int(times.period * 1000), **arguments})
+    session = open_session(broker)
+    consumer = session.create_consumer("orders")
+    session.create_producer("waiting").send("order")
+    times.pass_period()
+    assert consumer.receive_no_wait().body == "order"
+
+
+def test_rabbitmq_has_retried_a_dead_letter(times, start, monkeypatch):
+    monkeypatch.setattr(rabbitmq_dead_letters, "_RETRY_SECONDS", times.period)
+    broker = start("rabbitmq")
+    arguments = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+    with jmsish.JMSTemplate(broker.url) as jms:
+        jms.declare_exchange("dead", "fanout")
+        jms.declare_queue("failed")
+        jms.declare_queue("orders", arguments={"x-dead-letter-exchange": "dead", **arguments})
+        jms.send("orders", "order", time_to_live=times.period)
+        times.pass_period()
+        wait_until(lambda: broker.queue("orders").delayed)
+        jms.bind_queue("failed", "dead")
+    failed = broker.queue("failed")
+    times.pass_period()
+    assert failed.depth == 1
 
 
 def test_service_bus_lock_has_expired(times, start, open_session, monkeypatch):
@@ -296,6 +376,27 @@ def test_connector_tries_again(times, stack):
     wait_until(lambda: connector.error)
     stack.enter_context(broker)
     wait_until(lambda: connector.is_up)
+
+
+def test_router_tries_a_refused_link_again(times, monkeypatch):
+    monkeypatch.setattr(ingress, "RETRY_DELAY", BRIEF)
+    refusals = [Rejection("amqp:resource-limit-exceeded", "not now")]
+
+    def refuse_once(connection, link):
+        if connection.is_neighbour and link.remote_target.address == "orders" and refusals:
+            raise refusals.pop()
+        return accept_link(connection, link)
+
+    with RouterNetwork("A-B", clock=times.clock) as network:
+        monkeypatch.setattr("jmsish.broker.router.connection.accept_link", refuse_once)
+        with raw_clients(network["A"].url, network["B"].url) as [sender, receiver]:
+            receiver.receiver("orders", credit=1)
+            sender.sender("orders")
+            sender.post(text("refused"))
+            sender.expect("flow", skip=("flow", "disposition"), link_credit=0)
+            sender.expect("flow", skip=("flow", "disposition"), link_credit=lambda credit: bool(credit))
+            sender.post(text("order"))
+            assert receiver.read_message().endswith(b"order")
 
 
 def test_router_withdraws_credit_after_a_route_is_lost(times, monkeypatch):
