@@ -203,12 +203,9 @@ async def read_in_transaction(connection: Any, destination: Any) -> Any:
     return session
 
 
-async def wait_until_deleted(api: Api) -> None:
-    def list_nodes() -> list[str]:
-        names = [each.name for each in (*api.broker.queues(), *api.broker.exchanges())]
-        return [name for name in names if "temporary" in name]
-
-    await api.eventually(lambda: not list_nodes(), lambda: f"{list_nodes()} still exist")
+def list_temporary(api: Api) -> list[str]:
+    names = [each.name for each in (*api.broker.queues(), *api.broker.exchanges())]
+    return [name for name in names if "temporary" in name]
 
 
 @pytest.mark.parametrize("destination_type", DESTINATION_TYPES)
@@ -222,8 +219,24 @@ async def test_delete_waits_for_the_transaction_that_read_it(api: Api, destinati
     assert is_error(await result_or_error(env.session.create_consumer(destination)), jmsish.InvalidDestinationError)
     await (await session.create_producer("results")).send("result")
     await getattr(session, ending)()
+    assert list_temporary(api) == []
     assert results.depth == (1 if ending == "commit" else 0)
-    await wait_until_deleted(api)
+
+
+async def test_send_is_refused_while_the_deletion_waits(api: Api) -> None:
+    env = await create_client(api)
+    queue = await env.session.create_temporary_queue()
+    producer, anonymous = await env.session.create_producer(queue), await env.session.create_producer()
+    await read_in_transaction(env.connection, queue)
+    await queue.delete()
+    with pytest.raises(jmsish.InvalidDestinationError):
+        await producer.send("late")
+    with pytest.raises(jmsish.InvalidDestinationError):
+        await producer.send(stream=[b"late"])
+    with pytest.raises(jmsish.InvalidDestinationError):
+        await anonymous.send("late", destination=queue)
+    with pytest.raises(jmsish.InvalidDestinationError):
+        await env.session.create_producer(queue)
 
 
 async def test_delete_waits_for_each_transaction_that_read_it(api: Api) -> None:
@@ -234,7 +247,7 @@ async def test_delete_waits_for_each_transaction_that_read_it(api: Api) -> None:
     for session in sessions:
         await api.round_trip(env.connection)
         await session.commit()
-    await wait_until_deleted(api)
+    assert list_temporary(api) == []
 
 
 @pytest.mark.slow
@@ -247,4 +260,4 @@ async def test_reconnect_does_not_restore_a_queue_whose_deletion_waits(api: Api)
     with pytest.raises((jmsish.TransactionRolledBackError, jmsish.TransactionInDoubtError)):
         await session.commit()
     await connection.create_session()
-    await wait_until_deleted(api)
+    await api.eventually(lambda: not list_temporary(api), lambda: f"{list_temporary(api)} still exist")
