@@ -2,11 +2,12 @@
 
 import pytest
 
+from jmsish._api.deadline import bounded
 from jmsish.client.commit import commit, roll_back_nowait, rollback
 from jmsish.client.operations import StepFuture
 from jmsish.client.streamed_send import StreamedSend
 from jmsish.codec.states import ACCEPTED, TransactionalState
-from jmsish.errors import JMSError, TransactionRolledBackError
+from jmsish.errors import JMSError, OperationTimeoutError, TransactionRolledBackError
 from tests.support.protocol.peer import SESSION_CALLS, Peer, message
 
 DISPATCH = {"product": "qpid-dispatch-router", "version": "1.19.0"}
@@ -98,10 +99,11 @@ def test_commit_that_rolls_back_instead_waits_too():
     peer = SlowPeer()
     peer.send()
     peer.transacted.transaction.set_rollback_only(JMSError("another send was refused"))
-    with pytest.raises(TransactionRolledBackError):
-        peer.run(commit(peer.transacted))
+    steps = peer.begin(commit(peer.transacted))
     assert peer.take_endings() == []
     peer.confirm()
+    with pytest.raises(TransactionRolledBackError):
+        peer.run(steps)
     assert peer.take_endings() == ["rollback"]
 
 
@@ -114,6 +116,55 @@ def test_send_that_is_never_answered_lets_the_rollback_succeed_in_time(request_t
     peer.core.tick(seconds)
     peer.run(steps)
     assert peer.take_endings() == ["rollback"]
+
+
+def test_wait_leaves_time_within_the_deadline_of_its_call():
+    peer = SlowPeer()
+    peer.send()
+    steps = peer.begin(bounded(peer.core, peer.core.now + 1, rollback(peer.transacted)))
+    peer.pump()
+    _, end_of_wait = steps.send(None)
+    assert end_of_wait < peer.core.now + 1
+    steps.throw(OperationTimeoutError("the wait has ended"))
+    assert peer.take_endings() == ["rollback"]
+
+
+def test_commit_whose_send_is_never_answered_has_rolled_back_when_it_raises():
+    peer = SlowPeer()
+    peer.send()
+    with pytest.raises(TransactionRolledBackError):
+        peer.run(commit(peer.transacted))
+    assert peer.take_endings() == ["rollback"]
+
+
+def test_call_that_times_out_on_a_stalled_network_leaves_the_rollback_waiting():
+    peer = SlowPeer()
+    peer.send()
+    steps = peer.begin(rollback(peer.transacted))
+    steps.throw(OperationTimeoutError("the router has not read the send"))
+    assert peer.take_endings() == []
+
+
+def test_close_writes_an_earlier_rollback_whose_send_is_never_answered():
+    peer = SlowPeer()
+    peer.send()
+    roll_back_nowait(peer.transacted)
+    peer.run(peer.transacted.close())
+    assert peer.take_endings() == ["rollback", "end"]
+
+
+def send_large(peer):
+    peer.run(peer.sender.send(message(1).ljust(200_000), None))
+
+
+@pytest.mark.parametrize(
+    ("send", "endings"), [(SlowPeer.send, ["rollback", "end"]), (send_large, []), (send_stream, [])]
+)
+def test_closing_connection_gives_up_only_on_small_sends(send, endings):
+    peer = SlowPeer()
+    send(peer)
+    peer.run(peer.core.close())
+    assert peer.take_endings() == endings
 
 
 def test_stalled_network_does_not_use_up_the_wait():
