@@ -6,7 +6,6 @@ The races are the broker's and the router's, so each case is repeated.
 import dataclasses
 import io
 import os
-import signal
 import socket
 import threading
 import uuid
@@ -100,10 +99,6 @@ class TimeLimit(Exception):
     pass
 
 
-def raise_time_limit(*_):
-    raise TimeLimit
-
-
 class Service:
     """Bills numbered orders. Each method that takes a size sends an invoice, and has the transaction rolled back."""
 
@@ -137,20 +132,19 @@ class Service:
 
     @contextmanager
     def time_limit(self):
-        """Interrupt the block as soon as it waits."""
+        """Interrupt the block in its first wait. A real signal could also hit a step, which ends the connection."""
         driver, caller = self.connection._driver, threading.get_ident()
+        wait = driver.wait
 
-        def interrupt():
-            wait_until(lambda: driver._reader == caller or driver._waiters, "the wait")
-            signal.pthread_kill(caller, signal.SIGUSR1)
+        def interrupt(future, deadline):
+            if threading.get_ident() != caller:
+                return wait(future, deadline)
+            driver.flush()
+            raise TimeLimit
 
-        previous = signal.signal(signal.SIGUSR1, raise_time_limit)
-        try:
-            with ThreadPoolExecutor(1) as executor, pytest.raises(TimeLimit):
-                executor.submit(interrupt)
-                yield
-        finally:
-            signal.signal(signal.SIGUSR1, previous)
+        with pytest.MonkeyPatch.context() as patch, pytest.raises(TimeLimit):
+            patch.setattr(driver, "wait", interrupt)
+            yield
 
     def interrupted(self, size):
         with self.network.stalled():
