@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import TIMEOUT, on_brokers, slow
+from tests.interop.support import TIMEOUT, not_with, on_brokers, slow
 from tests.support.app import run_until, wait_for
 from tests.support.cli.subscriptions import unique
 
@@ -60,6 +60,7 @@ def test_letter_of_a_queue(server, project, capfd, queue):
     assert replay_rejected(server, project, capfd, queue, server.dead_letter_queue, *target) == 1
 
 
+@not_with("defaults")
 @on_brokers(*slow("classic"))
 def test_move_warns_because_the_jms_transformer_hides_the_origin(server, project, capfd, queue):
     assert replay_rejected(server, project, capfd, queue, server.dead_letter_queue, queue.name) == 0

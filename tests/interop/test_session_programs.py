@@ -13,7 +13,7 @@ from contextlib import ExitStack
 import pytest
 
 import jmsish
-from tests.interop.support import TIMEOUT, fill, on_brokers, retry_client_id, slow
+from tests.interop.support import TIMEOUT, fill, not_with, on_brokers, retry_client_id, slow
 from tests.support.live_sender import LiveSender
 
 QUICK = 3
@@ -174,7 +174,8 @@ class Program:
             self.receive()
 
 
-@on_brokers("artemis", "classic", "broker-j", "rabbitmq:quorum")
+# Without strictOrderDispatch, Classic can put what a closed consumer returns behind later messages.
+@on_brokers("artemis", pytest.param("classic", marks=not_with("defaults")), "broker-j", "rabbitmq:quorum")
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("is_live", [False, True], ids=["backlog", "live"])
 def test_program_loses_repeats_and_reorders_nothing(server, seed, is_live):
