@@ -54,7 +54,8 @@ def replay_rejected(server, project, capfd, source, dead, *target, **options):
     return worker.health.skipped
 
 
-@on_brokers(*slow("artemis", "classic-defaults"))
+@pytest.mark.slow
+@on_brokers("artemis", pytest.param("classic-defaults", marks=not_with("recommended")))
 def test_letter_of_a_queue(server, project, capfd, queue):
     target = [] if server.name == "artemis" else [queue.name]
     assert replay_rejected(server, project, capfd, queue, server.dead_letter_queue, *target) == 1

@@ -8,7 +8,7 @@ import pytest
 
 import jmsish
 from tests.generated.accounting.incidents import Incident
-from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, retry_client_id, slow
+from tests.interop.support import TIMEOUT, drain_queue, fill, not_with, on_brokers, retry_client_id, slow
 from tests.support.app import run_until, take, wait_for
 from tests.support.scenarios.blame_scenarios import BlameScenarios
 
@@ -29,6 +29,13 @@ class TestArtemis(BlameScenarios):
 @on_brokers("classic-defaults")
 class TestClassic(BlameScenarios):
     keeps_backup = True
+
+    # With strictOrderDispatch, the first worker gets every message, so the others never get past their first.
+    @not_with("recommended")
+    @pytest.mark.slow
+    @pytest.mark.parametrize("options", [{"concurrency": 4}, {"prefetch": 20}], ids=["concurrent", "prefetch"])
+    def test_followers_of_a_message_that_kills_running_workers_are_not_blamed(self, site, options):
+        super().test_followers_of_a_message_that_kills_running_workers_are_not_blamed(site, options)
 
 
 @on_brokers("broker-j")
