@@ -4,7 +4,7 @@ import pytest
 
 import jmsish
 from tests.support.scenarios.blame_scenarios import Site
-from tests.support.scenarios.outage_scenarios import OutageScenarios
+from tests.support.scenarios.outage_scenarios import TransactedOutageScenarios
 
 
 @pytest.fixture
@@ -14,5 +14,5 @@ def site():
 
 
 @pytest.mark.slow
-class TestBundledBroker(OutageScenarios):
+class TestBundledBroker(TransactedOutageScenarios):
     pass

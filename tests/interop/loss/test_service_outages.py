@@ -1,9 +1,14 @@
 """Listeners and workers whose connection to a real broker is lost."""
 
 from tests.interop.support import on_brokers
-from tests.support.scenarios.outage_scenarios import OutageScenarios
+from tests.support.scenarios.outage_scenarios import OutageScenarios, TransactedOutageScenarios
 
 
-@on_brokers("artemis", "classic-defaults", "rabbitmq:quorum")
-class TestRealBrokers(OutageScenarios):
+@on_brokers("artemis", "classic-defaults")
+class TestWithTransactions(TransactedOutageScenarios):
+    pass
+
+
+@on_brokers("rabbitmq:quorum")
+class TestRabbitMQ(OutageScenarios):
     pass

@@ -6,8 +6,6 @@ A subclass provides the fixtures `site` and `app`.
 import queue
 import threading
 
-import pytest
-
 import jmsish
 from jmsish.sync.worker.receiver import Receiver
 from tests.support.app import TIMEOUT, wait_for
@@ -42,25 +40,27 @@ def create_sharing_worker(site, app, **options):
     return worker
 
 
+def check_loss_is_reported(site, last_bytes):
+    """Cut the connection when a listener's call writes these bytes."""
+    errors = queue.Queue()
+
+    def cut_at_the_call(source, sink, direction):
+        while data := source.recv(65536):
+            if direction == UP and last_bytes in data:
+                site.relay.cut()
+            sink.sendall(data)
+
+    site.relay.relay = cut_at_the_call
+    site.send("the order")
+    with jmsish.connect(site.relay_url, force_sync_send=True) as connection:
+        connection.exception_listener = errors.put
+        create_forwarder(site, connection, lambda: None)
+        assert isinstance(errors.get(timeout=TIMEOUT), jmsish.ConnectionLostError)
+
+
 class OutageScenarios:
-    @pytest.mark.parametrize("last_bytes", [b"the order", DISCHARGE], ids=["send", "commit"])
-    def test_exception_listener_learns_of_a_loss_during_a_listeners_call(self, site, last_bytes):
-        errors = queue.Queue()
-
-        def cut_at_the_call(source, sink, direction):
-            while data := source.recv(65536):
-                if direction == UP and last_bytes in data:
-                    site.relay.cut()
-                sink.sendall(data)
-
-        site.relay.relay = cut_at_the_call
-        site.send("the order")
-        with jmsish.connect(site.relay_url, force_sync_send=True) as connection:
-            if last_bytes == DISCHARGE and "transactions" in connection.metadata.missing:
-                pytest.skip("the broker has no transactions")
-            connection.exception_listener = errors.put
-            create_forwarder(site, connection, lambda: None)
-            assert isinstance(errors.get(timeout=TIMEOUT), jmsish.ConnectionLostError)
+    def test_exception_listener_learns_of_a_loss_during_a_listeners_send(self, site):
+        check_loss_is_reported(site, b"the order")
 
     def test_exception_listener_can_close_the_connection_of_a_busy_listener(self, site):
         """The close waits for the listener, so neither its commit nor its producer's close may wait for the close."""
@@ -116,3 +116,8 @@ class OutageScenarios:
             site.cut_and_wait(worker)
             wait_for(lambda: all(unit._receiver not in receivers for unit in units))
             assert [type(unit._receiver) for unit in units] == list(map(type, receivers))
+
+
+class TransactedOutageScenarios(OutageScenarios):
+    def test_exception_listener_learns_of_a_loss_during_a_listeners_commit(self, site):
+        check_loss_is_reported(site, DISCHARGE)
