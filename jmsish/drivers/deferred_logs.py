@@ -16,7 +16,7 @@ from contextvars import Context, copy_context
 from jmsish._util.logging import LOGGERS
 from jmsish._util.process import at_exit, in_child
 from jmsish._util.time import monotonic
-from jmsish.drivers.reentry import IN_DRIVER, thread_states
+from jmsish.drivers.reentry import SERVING_BROKER, thread_states
 
 HANDLER_WAIT_SECONDS = 0.2
 """Seconds that drivers wait for the handlers. Records then usually appear before the call that caused them returns."""
@@ -95,7 +95,7 @@ def _emit_in_this_thread() -> None:
 
 
 def _defer_inside_driver(record: logging.LogRecord) -> bool:
-    if thread_states().current.duty is not IN_DRIVER:
+    if thread_states().current.duty in (None, SERVING_BROKER):
         return True
     if len(deferred) >= MAX_DEFERRED:
         _emitter.dropped += 1

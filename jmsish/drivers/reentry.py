@@ -4,8 +4,11 @@ The garbage collector runs finalizers in any thread and at any line, and so ends
 generator. The thread may then hold a driver's lock, or be the one that must read, write or answer for the broker. So
 each thread records its *duty*, and a close or rollback that finds one leaves its work to another thread.
 
-The duty covers a whole call into a driver, and every connection. A record of each lock's owner would miss the moment
-after the lock is acquired, the reader and the writer.
+The duty covers a whole call into a driver. A record of each lock's owner would miss the moment after the lock is
+acquired, the reader and the writer.
+
+A signal handler looks like a finalizer, but can go on to commit. So its rollback waits, unless the duty concerns the
+same connection.
 """
 
 from __future__ import annotations
@@ -14,15 +17,16 @@ import functools
 import importlib
 import threading
 from collections.abc import Callable
-from typing import Final, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 from jmsish._util.process import in_child
 
 P = ParamSpec("P")
 T = TypeVar("T")
+Driver = TypeVar("Driver")
 
-IN_DRIVER: Final = "in a driver"
-"""The thread is in the threaded client driver, or holds a broker's lock."""
+HOLDING_LOCK: Final = "holding a lock"
+"""The thread holds a broker's lock, or another that any connection may need."""
 SERVING_BROKER: Final = "serving a broker"
 """The thread belongs to an embedded broker, and does not hold its lock."""
 
@@ -30,7 +34,8 @@ SERVING_BROKER: Final = "serving a broker"
 class ThreadState:
     """One thread's duty. Frequent calls set and restore it inline, as ``in_driver`` does, which costs no call."""
 
-    duty: str | None = None
+    duty: object = None
+    """The threaded client driver that the thread is in, one of the two constants, or None."""
 
 
 class ThreadStates(Protocol):
@@ -59,9 +64,10 @@ def thread_states() -> ThreadStates:
     return _states[threading.local]
 
 
-def must_not_wait() -> bool:
-    """Return whether the caller has interrupted work that a connection may depend on."""
-    if thread_states().current.duty is not None:
+def must_not_wait(driver: object = None) -> bool:
+    """Return whether the caller has interrupted work that this driver's connection, or else any, may depend on."""
+    duty = thread_states().current.duty
+    if duty is not None and (driver is None or duty in (driver, HOLDING_LOCK, SERVING_BROKER)):
         return True
     return bool(starting) and any(thread.ident == threading.get_ident() for thread in list(starting))
 
@@ -77,16 +83,16 @@ def hand_over(function: Callable[[], object], name: str) -> None:
         threading.Thread(target=function, name=name, daemon=False).start()
 
 
-def in_driver(function: Callable[P, T]) -> Callable[P, T]:
-    """Give the calling thread the duty ``IN_DRIVER`` during each call."""
+def in_driver(method: Callable[Concatenate[Driver, P], T]) -> Callable[Concatenate[Driver, P], T]:
+    """Make the driver the calling thread's duty during each call of its method."""
 
-    @functools.wraps(function)
-    def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
+    @functools.wraps(method)
+    def wrapper(driver: Driver, /, *args: P.args, **kwargs: P.kwargs) -> T:
         thread = thread_states().current
         outer_duty = thread.duty
         try:
-            thread.duty = IN_DRIVER
-            return function(*args, **kwargs)
+            thread.duty = driver
+            return method(driver, *args, **kwargs)
         finally:
             thread.duty = outer_duty  # not in a helper, because a signal can interrupt the entry to any function
 

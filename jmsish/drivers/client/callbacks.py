@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from jmsish.drivers.reentry import in_driver
+from jmsish.drivers.reentry import HOLDING_LOCK, thread_states
 from jmsish.drivers.threads import Mailbox, log_exception, start_daemon
 from jmsish.drivers.waiting import wait_interruptibly
 
@@ -89,12 +89,16 @@ class CallbackThread:
             if self._is_ending and self._exit_if_idle():
                 return
 
-    @in_driver
     def _exit_if_idle(self) -> bool:
-        with self._lock:
-            if self._calls.empty():
-                self._thread = None
-            return self._thread is None
+        state = thread_states().current
+        try:
+            state.duty = HOLDING_LOCK
+            with self._lock:
+                if self._calls.empty():
+                    self._thread = None
+                return self._thread is None
+        finally:
+            state.duty = None
 
     def _run_batch(self, batch: list[Call] | threading.Event) -> None:
         if isinstance(batch, threading.Event):

@@ -172,6 +172,25 @@ def test_other_ends_of_a_transaction_in_another_thread(shop, generator):
     assert shop.list_invoices() == []
 
 
+@pytest.mark.parametrize("collect", [under_the_brokers_lock, in_the_brokers_thread, in_the_standby_thread])
+def test_rollback_in_a_thread_that_its_connection_needs(shop, collect):
+    shop.drop(rollback)
+    collect(shop)
+    assert shop.take_returned_order() == "m1"
+    assert shop.list_invoices() == []
+
+
+def test_block_that_is_collected_in_another_connection_does_not_wait(shop, monkeypatch):
+    handed_over = []
+    monkeypatch.setattr("jmsish.sync.session_guard.hand_over", lambda function, _: handed_over.append(function))
+    shop.drop(block)
+    with jmsish.connect(shop.url) as other:
+        other._driver.call(shop.collect)
+    assert shop.session._core.transaction.has_work
+    handed_over.pop()()
+    assert shop.take_returned_order() == "m1"
+
+
 def test_block_of_a_closed_session(shop):
     shop.drop(block)
     shop.session.close()

@@ -178,3 +178,41 @@ def test_interrupted_close_ends_after_the_listener(broker, closed, monkeypatch):
             (session if closed == "session" else consumer).close()
         may_end.set()
         assert connection.create_session().create_consumer(closed).receive_body(str, 30) == "m2"
+
+
+def roll_back(session, invoices):
+    invoices.send("bad")
+    session.rollback()
+
+
+def fail_block(session, invoices):
+    with suppress(SoftTimeLimit), session.transaction():
+        invoices.send("bad")
+        raise SoftTimeLimit
+
+
+@pytest.mark.parametrize("discard", [roll_back, fail_block])
+@pytest.mark.parametrize("name", ["_recv", "_feed"], ids=["in the reader", "under the lock"])
+def test_handler_commits_after_a_rollback_on_another_connection(broker, url, discard, name, monkeypatch):
+    monkeypatch.setattr("jmsish.sync.session_guard.hand_over", lambda *_: None)  # a background rollback can be late
+    with jmsish.connect(url) as interrupted, jmsish.connect(url) as connection:
+        orders = interrupted.create_session().create_consumer("orders")
+        session = connection.create_session(transacted=True)
+        invoices = session.create_producer("invoices")
+        method = getattr(interrupted._driver, name)
+        caller = threading.current_thread()
+        outcomes = []
+
+        def handle_and_call(*arguments):
+            if threading.current_thread() is caller and not outcomes:
+                outcomes.append("started")
+                discard(session, invoices)
+                invoices.send("good")
+                session.commit()
+                outcomes.append("committed")
+            return method(*arguments)
+
+        monkeypatch.setattr(interrupted._driver, name, handle_and_call)
+        wait_for(lambda: orders.receive(0.05) or outcomes)
+    assert outcomes == ["started", "committed"]
+    assert [message.body for message in broker.queue("invoices").messages()] == ["good"]
