@@ -335,3 +335,52 @@ def test_rollback_over_a_link_route_keeps_the_order(server, tmp_path):
                     for finish in (session.rollback, session.commit):
                         assert consumer.receive(TIMEOUT).body == body
                         finish()
+
+
+@on_brokers("artemis", "classic", "broker-j")
+class TestTheEndOfABacklog:
+    """If a message used up a drain's credit, Dispatch would fetch too many, and keep the last until another came."""
+
+    @pytest.fixture
+    def url(self, server, tmp_path):
+        with Dispatch(tmp_path, server) as router:
+            router.wait_for_route()
+            yield router.url
+
+    @pytest.mark.parametrize("concurrency", [1, 3])
+    def test_a_worker_gets_it(self, server, queue, url, concurrency):
+        bodies = [str(number) for number in range(12)]
+        fill(server.url, queue, bodies)
+        worker, handled = jmsish.Worker(url), []
+
+        @worker.listener(queue, concurrency=concurrency)
+        def handle(body: str):
+            handled.append(body)
+
+        with worker:
+            wait_until(lambda: len(handled) >= len(bodies), "the last message")
+        assert sorted(handled) == sorted(bodies)
+
+    @pytest.mark.parametrize("size", [1, 300_000])
+    @pytest.mark.parametrize("prefetch", [0, 1, 5])
+    def test_a_listener_gets_it_after_a_poll_and_rollbacks(self, server, queue, url, prefetch, size):
+        bodies = [letter * size for letter in "abcdefghijkl"]
+        fill(server.url, queue, bodies)
+        failing, committed = set(bodies[2::5]), []
+
+        def handle(message):
+            if message.body in failing:
+                failing.remove(message.body)
+                session.rollback()
+            else:
+                session.commit()
+                committed.append(message.body)
+
+        with jmsish.connect(url) as connection:
+            session = connection.create_session(transacted=True)
+            consumer = session.create_consumer(queue, prefetch=prefetch)
+            if (first := consumer.receive_no_wait()) is not None:
+                handle(first)
+            consumer.listener = handle
+            wait_until(lambda: len(committed) >= len(bodies), "the last message")
+        assert sorted(committed) == bodies

@@ -52,6 +52,7 @@ def add_router(vendor: Vendor, properties: Mapping[Any, Any]) -> Vendor:
         vendor = replace(vendor, probe=_choose_probe, unconfirmed_sends_hint=hint)
     if product == _DISPATCH:  # It alone has link routes, which its anonymous relay does not reach.
         vendor = replace(vendor, is_refusal=_is_refusal, has_full_relay=False, choose_delegate=_choose_delegate)
+        vendor = replace(vendor, doubles_credit_after_drain=True)
     return vendor
 
 
