@@ -7,7 +7,7 @@ import os
 import socket
 import sys
 import threading
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 
 import pytest
 
@@ -191,28 +191,64 @@ def fail_block(session, invoices):
         raise SoftTimeLimit
 
 
-@pytest.mark.parametrize("discard", [roll_back, fail_block])
-@pytest.mark.parametrize("name", ["_recv", "_feed"], ids=["in the reader", "under the lock"])
-def test_handler_commits_after_a_rollback_on_another_connection(broker, url, discard, name, monkeypatch):
+@pytest.fixture(params=["_recv", "_feed"], ids=["in the reader", "under the lock"])
+def interrupt_a_receive(request, url, monkeypatch):
+    """Return a function that runs a handler in the middle of a receive, on a connection of its own."""
     monkeypatch.setattr("jmsish.sync.session_guard.hand_over", lambda *_: None)  # a background rollback can be late
-    with jmsish.connect(url) as interrupted, jmsish.connect(url) as connection:
-        orders = interrupted.create_session().create_consumer("orders")
+
+    def interrupt(handler):
+        with jmsish.connect(url) as connection:
+            orders = connection.create_session().create_consumer("orders")
+            method = getattr(connection._driver, request.param)
+            caller, pending = threading.current_thread(), [handler]
+
+            def handle_and_call(*arguments):
+                if threading.current_thread() is caller and pending:
+                    pending.pop()()
+                return method(*arguments)
+
+            monkeypatch.setattr(connection._driver, request.param, handle_and_call)
+            wait_for(lambda: orders.receive(0.05) or not pending)
+
+    return interrupt
+
+
+@pytest.fixture
+def billing(url):
+    with jmsish.connect(url) as connection:
         session = connection.create_session(transacted=True)
-        invoices = session.create_producer("invoices")
-        method = getattr(interrupted._driver, name)
-        caller = threading.current_thread()
-        outcomes = []
+        yield session, session.create_producer("invoices")
 
-        def handle_and_call(*arguments):
-            if threading.current_thread() is caller and not outcomes:
-                outcomes.append("started")
-                discard(session, invoices)
-                invoices.send("good")
-                session.commit()
-                outcomes.append("committed")
-            return method(*arguments)
 
-        monkeypatch.setattr(interrupted._driver, name, handle_and_call)
-        wait_for(lambda: orders.receive(0.05) or outcomes)
-    assert outcomes == ["started", "committed"]
-    assert [message.body for message in broker.queue("invoices").messages()] == ["good"]
+def list_invoices(broker):
+    return [message.body for message in broker.queue("invoices").messages()]
+
+
+@pytest.mark.parametrize("discard", [roll_back, fail_block])
+def test_handler_commits_after_a_rollback_on_another_connection(broker, billing, interrupt_a_receive, discard):
+    session, invoices = billing
+
+    def handler():
+        discard(session, invoices)
+        invoices.send("good")
+        session.commit()
+
+    interrupt_a_receive(handler)
+    assert list_invoices(broker) == ["good"]
+
+
+def test_handler_ends_a_block_on_another_connection(broker, billing, interrupt_a_receive):
+    session, invoices = billing
+    with ExitStack() as block:
+        block.enter_context(session.transaction())
+        invoices.send("good")
+        interrupt_a_receive(block.close)
+        assert list_invoices(broker) == ["good"]
+
+
+def test_handler_begins_a_block_on_another_connection(broker, billing, interrupt_a_receive):
+    session, invoices = billing
+    with ExitStack() as block:
+        interrupt_a_receive(lambda: block.enter_context(session.transaction()))
+        invoices.send("good")
+    assert list_invoices(broker) == ["good"]
