@@ -88,7 +88,13 @@ _ALL = (
         rejected="dropped",
     ),
     # What a router supports depends on the address, so the client finds out for each link.
-    Profile(name="dispatch", tested=True, title="Qpid Dispatch or Skupper router", rejected="unknown"),
+    Profile(
+        name="dispatch",
+        tested=True,
+        title="Qpid Dispatch or Skupper router",
+        rejected="unknown",
+        answers_drains_late=True,  # a link route can lead to Artemis
+    ),
     Profile(
         name="rabbitmq",
         tested=True,

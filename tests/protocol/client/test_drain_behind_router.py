@@ -59,6 +59,18 @@ def test_answered_drain_costs_no_further_frame():
     assert peer.take_log() == ["drain", "credit 1"]
 
 
+def test_empty_drain_after_a_used_up_one_proves_nothing():
+    """Over a link route, Artemis's late response to the first drain can end the second."""
+    peer, consumer, poll = begin_poll()
+    peer.enqueue(1)
+    peer.run(poll)
+    peer.answers_drains = True
+    poll = peer.begin(receive(consumer, None, wait=False))
+    peer.pump()
+    peer.messages.append(message(2))
+    assert peer.run(poll).payload == message(2)
+
+
 def test_no_empty_flow_interrupts_a_streamed_delivery():
     peer, _, poll = begin_poll(stream_threshold=100)
     peer.pump()
