@@ -1,4 +1,4 @@
-"""Qpid Dispatch counts the next credit twice if messages, and no response, have ended a drain."""
+"""Qpid Dispatch can count the next credit twice if a drain has fetched messages."""
 
 import pytest
 
@@ -11,9 +11,9 @@ from tests.support.protocol.peer import Peer, message
 DISPATCH = {"product": "qpid-dispatch-router", "version": "1.19.0"}
 
 
-def begin_poll(properties=DISPATCH, **options):
+def begin_poll(properties=DISPATCH, prefetch=1, **options):
     peer = Peer(properties=properties, **options)
-    consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT), prefetch=1)
+    consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT), prefetch=prefetch)
     peer.take_log()
     peer.answers_drains = False
     return peer, consumer, peer.begin(receive(consumer, None, wait=False))
@@ -52,7 +52,15 @@ def test_refused_round_trip_ends_the_drain_too():
     assert peer.run(poll).payload == message(1)
 
 
-def test_answered_drain_costs_no_further_frame():
+def test_answered_drain_that_has_fetched_a_message_ends_in_the_same_way():
+    peer, _, poll = begin_poll(prefetch=2)
+    peer.answers_drains = True
+    peer.enqueue(1)
+    assert peer.run(poll).payload == message(1)
+    assert peer.take_log()[:4] == ["drain", "credit 0", "attach", "detach"]
+
+
+def test_empty_drain_costs_no_further_frame():
     peer, _, poll = begin_poll()
     peer.answers_drains = True
     assert peer.run(poll) is None
