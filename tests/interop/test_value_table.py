@@ -34,6 +34,10 @@ CLASSIC_TRANSFORMER = [
     Difference(TYPED_SENDERS, "property-u(byte|short|int|long)", "an unsigned integer a signed one"),
     Difference(TYPED_SENDERS, "property-decimal.*", "a decimal 0.0"),
 ]
+CLASSIC_6_4_TRANSFORMER = [
+    Difference(OTHER_RECEIVERS, "json-emoji|labelled-.*-(emoji|nul)", "does the same in a non-persistent body"),
+    Difference(".*", "map-key-(emoji|nul)", "replaces an emoji or NUL with U+FFFD"),
+]
 RABBITMQ = [
     Difference("jmsish>(pika|proton)", "no-body", "A message without a body arrives empty"),
     Difference("jmsish>pika", "(map|stream|object)-.*|text-none", "A dict, list, object or null text reaches them in"),
@@ -65,7 +69,7 @@ def list_rows():
 def check_route(server, route, mode, restarts=False):
     known = RABBITMQ if server.profile == "rabbitmq" else []
     if server.profile == "activemq" and server.is_recommended:
-        known = CLASSIC_TRANSFORMER
+        known = CLASSIC_TRANSFORMER + (CLASSIC_6_4_TRANSFORMER if fetch.CLASSIC == "6.4.0" else [])
     patterns = [
         each.cases
         for each in known
@@ -90,7 +94,10 @@ def test_values_come_back_from_the_store(server):
     check_route(server, "jmsish>jmsish", DeliveryMode.PERSISTENT, restarts=True)
 
 
-@pytest.mark.parametrize(("page", "differences"), [("activemq-classic", CLASSIC_TRANSFORMER), ("rabbitmq", RABBITMQ)])
+@pytest.mark.parametrize(
+    ("page", "differences"),
+    [("activemq-classic", CLASSIC_TRANSFORMER + CLASSIC_6_4_TRANSFORMER), ("rabbitmq", RABBITMQ)],
+)
 def test_page_names_each_difference(page, differences):
     text = " ".join((ROOT / f"docs/brokers/{page}.md").read_text(encoding="utf-8").split())
     assert [each.words for each in differences if each.words not in text] == []
