@@ -229,27 +229,28 @@ def test_commit_fails_if_the_collection_has_interrupted_one_of_its_sends(shop):
     assert shop.list_invoices() == []
 
 
-@pytest.fixture
-def unraisable(monkeypatch):
+def list_errors_of_a_collection(shop):
+    """This is no fixture, because older releases of pytest replace the hook after a test's set-up."""
     errors = []
-    monkeypatch.setattr(sys, "unraisablehook", lambda event: errors.append(event.exc_type))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "unraisablehook", lambda event: errors.append(event.exc_type))
+        under_the_lock_in_another_thread(shop)
     return errors
 
 
-def test_block_whose_generator_catches_the_exit_is_not_committed(shop, unraisable):
+def test_block_whose_generator_catches_the_exit_is_not_committed(shop):
     def catching(shop):
         with shop.session.transaction(), suppress(GeneratorExit):
             yield shop.work()
 
     shop.drop(catching)
-    under_the_lock_in_another_thread(shop)
-    assert unraisable == [jmsish.IllegalStateError]
+    assert list_errors_of_a_collection(shop) == [jmsish.IllegalStateError]
     assert shop.take_returned_order() == "m1"
     assert shop.list_invoices() == []
 
 
 @pytest.mark.parametrize("call", ["send", "receive", "acknowledge", "commit"])
-def test_any_other_call_under_the_lock_raises(shop, call, unraisable, monkeypatch):
+def test_any_other_call_under_the_lock_raises(shop, call, monkeypatch):
     def calling(shop):
         message = shop.orders.receive(WAIT)
         calls = {
@@ -265,8 +266,7 @@ def test_any_other_call_under_the_lock_raises(shop, call, unraisable, monkeypatc
 
     monkeypatch.setattr(threaded, "_HELD_SECONDS", 0.01)
     shop.drop(calling)
-    under_the_lock_in_another_thread(shop)
-    assert unraisable == [RuntimeError]
+    assert list_errors_of_a_collection(shop) == [RuntimeError]
     shop.other.create_producer("invoices").send("good")
     assert shop.list_invoices() == ["good"]
 
