@@ -292,7 +292,8 @@ class System:
         with create() as liveness:
             liveness.session_listener(self._choose.choice(MODES if self._is_transacted else MODES[1:]))
         with create() as liveness:
-            liveness.worker(self._can_share_commits)
+            # That check declares a queue, which a client cannot do on the emulation of Artemis.
+            liveness.worker(self._can_share_commits and (self._server is not None or self.features.broker != "artemis"))
 
     def _publish(self):
         features, choose, sends = self.features, self._choose, []
