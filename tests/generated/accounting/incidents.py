@@ -5,7 +5,7 @@ import threading
 import time
 from collections import Counter
 from contextlib import contextmanager
-from itertools import product
+from itertools import groupby, product
 from logging.handlers import BufferingHandler
 
 import pytest
@@ -293,7 +293,9 @@ class Incident(Site):
             collect()
         for order in orders:
             calls = [call.split()[1] for call in self._calls if call.startswith(f"{order} ")]
-            assert calls[-3:] == [*steps, "archived"], f"order {order} was handled as {calls}"
+            # A commit can end between two steps. If the next commit fails, only the later step is handled again.
+            turns = [step for step, _ in groupby(calls)]
+            assert turns[-3:] == [*steps, "archived"], f"order {order} was handled as {calls}"
         assert len(outputs) == len(orders) or not is_transacted, f"outputs were duplicated: {outputs}"
 
     def session_limit(self):
