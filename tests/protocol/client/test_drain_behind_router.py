@@ -4,7 +4,7 @@ import pytest
 
 from jmsish.client.receive import receive
 from jmsish.engine.transfers import OutgoingStream
-from jmsish.errors import OperationTimeoutError
+from jmsish.errors import ConnectionLostError, JMSError, OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import Peer, message
 
@@ -50,6 +50,21 @@ def test_refused_round_trip_ends_the_drain_too():
     peer.answer_attach = lambda link: link.refuse(None)
     peer.enqueue(1)
     assert peer.run(poll).payload == message(1)
+
+
+@pytest.mark.parametrize("lost", ["link", "connection"])
+def test_loss_during_the_round_trip_ends_the_drain(lost):
+    peer, consumer, poll = begin_poll()
+    hold_attaches(peer)
+    peer.enqueue(1)
+    if lost == "link":
+        peer.links[0].detach(closed=True)
+    else:
+        peer.core.fail(ConnectionLostError("the router was killed"))
+    peer.pump()
+    assert not consumer.drain.is_pending
+    with pytest.raises(JMSError):
+        peer.run(poll)
 
 
 def test_answered_drain_that_has_fetched_a_message_ends_in_the_same_way():
