@@ -35,7 +35,7 @@ CLASSIC_TRANSFORMER = [
     Difference(TYPED_SENDERS, "property-decimal.*", "a decimal 0.0"),
 ]
 CLASSIC_6_4_TRANSFORMER = [
-    Difference(OTHER_RECEIVERS, "json-emoji|labelled-.*-(emoji|nul)", "does the same in a non-persistent body"),
+    Difference(OTHER_RECEIVERS, "json-emoji|labelled-.*-(emoji|nul)", "UTF-8 in a non-persistent body"),
     Difference(".*", "map-key-(emoji|nul)", "replaces an emoji or NUL with U+FFFD"),
 ]
 RABBITMQ = [
