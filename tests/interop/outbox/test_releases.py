@@ -30,6 +30,7 @@ RELEASES = {
     "0.8.0": "522405d",
     "0.9.0": "00a01cd",
     "0.9.1": "4dcacfa",
+    "1.0.0": "72b994c",
 }
 SENDS = [
     {"body": "text", "properties": {"JMSXGroupID": "g", "region": "eu"}},
