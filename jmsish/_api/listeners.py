@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import inspect
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from jmsish.client.notifier import StopReport
 from jmsish.client.send_tracker import Completion
 from jmsish.client.session import ClientSession
+from jmsish.drivers.client.callbacks import Call
 from jmsish.errors import IllegalStateError, JMSError
 from jmsish.events import ConnectionEvent
 from jmsish.message import Message
@@ -34,6 +37,24 @@ def check_not_in_completion(callback: Any, action: str, session: ClientSession |
     completion = getattr(callback, "__self__", None)
     if isinstance(completion, Completion) and session in (None, completion.session):
         raise IllegalStateError(f"cannot {action} inside a completion callback: do it after the callback returns")
+
+
+def has_awaited_callbacks(unfinished: deque[Call]) -> bool:
+    """Return whether a close must wait for any of a connection's running and queued callbacks.
+
+    It does not wait for the report of an error that a call has raised too. Whoever has caught that error may be the
+    one who closes, with a lock that the exception listener needs.
+    """
+    try:
+        # Looking at the first one spares a copy of a long queue after each callback.
+        return not (_is_repeated_report(unfinished[0]) and all(map(_is_repeated_report, list(unfinished))))
+    except IndexError:
+        return False
+
+
+def _is_repeated_report(call: Call) -> bool:
+    report = getattr(call[0], "__self__", None)
+    return isinstance(report, StopReport) and report.is_repeat
 
 
 def check_listener(listener: Any) -> None:

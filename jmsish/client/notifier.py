@@ -19,6 +19,21 @@ if TYPE_CHECKING:
 _log = logging.getLogger("jmsish.client")
 
 
+class StopReport:
+    """The call that tells the exception listener why a message listener has stopped."""
+
+    def __init__(self, callback: Callable[[JMSError], Any], *, is_repeat: bool) -> None:
+        self.callback = callback
+        self.is_repeat = is_repeat
+        """Whether one of the application's calls has raised the same error."""
+
+    def note_raised(self, error: JMSError, is_raised: bool) -> None:
+        self.is_repeat |= is_raised
+
+    def run(self, error: JMSError) -> Any:
+        return self.callback(error)
+
+
 class Notifier:
     """The listeners of one connection. Their calls are only queued here; the driver runs them without its lock."""
 
@@ -29,7 +44,7 @@ class Notifier:
         self.event_listener: Callable[[ConnectionEvent], Any] | None = None
         self.loss_listeners: set[Callable[[JMSError], Any]] = set()
         """The library's own callbacks for an interruption or a failure. They run even if a call raises the error."""
-        self.waiting_calls = WaitingCalls(self._notify)
+        self.waiting_calls = WaitingCalls()
         self._warned_of_early_delivery = False
         self._given_warnings: set[str] = set()
 
@@ -64,10 +79,20 @@ class Notifier:
             stops_listener: Whether a message listener gets no more messages. The error is then always reported,
                 because an exception in a listener is only logged, and the application makes no further call.
         """
-        if stops_listener:
-            self.report(error)
-        elif not (is_raised or self._connection.closed):
-            self.waiting_calls.report_unless_raised(error)
+        if self._connection.closed:
+            return
+        if stops_listener and self.exception_listener is not None:
+            report = StopReport(self.exception_listener, is_repeat=is_raised)
+            self._calls.append((report.run, (error,)))
+            self.waiting_calls.watch(error, report.note_raised)
+        elif stops_listener:
+            self._notify(error)
+        elif not is_raised:
+            self.waiting_calls.watch(error, self._notify_unless_raised)
+
+    def _notify_unless_raised(self, error: JMSError, is_raised: bool) -> None:
+        if not is_raised:
+            self._notify(error)
 
     def _notify(self, error: JMSError) -> None:
         if self.exception_listener is not None:

@@ -2,7 +2,7 @@
 
 The exception listener gets only the errors that no call raises (JMS 3.1, 6.1.7). A pending request does not show that
 one will: the library may have made it, or its call may have timed out, or may succeed anyway, as a close does. So an
-error is withheld until the calls that it woke have taken their next step, and is reported unless one has raised it.
+error is watched until one of the calls that it woke has raised it, or all have taken their next step.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ from jmsish.client.operations import Procedure
 from jmsish.errors import JMSError
 
 T = TypeVar("T")
+_Watcher = Callable[[JMSError, bool], None]
 
 
 class WaitingCalls:
-    """The application's calls that wait on one connection. `report` gets the errors that none of them raises."""
+    """The application's calls that wait on one connection."""
 
-    def __init__(self, report: Callable[[JMSError], None]) -> None:
-        self._report = report
+    def __init__(self) -> None:
         self._awaited: dict[Procedure[Any], Future[Any]] = {}
-        self._withheld: dict[JMSError, set[Procedure[Any]]] = {}
+        self._watched: dict[tuple[JMSError, _Watcher], set[Procedure[Any]]] = {}
 
     def __len__(self) -> int:
         return len(self._awaited)
@@ -38,7 +38,7 @@ class WaitingCalls:
                 wait = call.send(result) if error is None else call.throw(error)
                 error = None
                 self._awaited[call] = wait[0]
-                if self._withheld:
+                if self._watched:
                     self._on_step(call, None)
                 try:
                     result = yield wait
@@ -55,24 +55,23 @@ class WaitingCalls:
             raise
         finally:
             self._awaited.pop(call, None)
-            if self._withheld:
+            if self._watched:
                 self._on_step(call, error)
             error = None  # Its traceback refers to this frame.
 
-    def report_unless_raised(self, error: JMSError) -> None:
-        """Report an error now or later, unless a call raises it. It must already have ended the waits it affects."""
+    def watch(self, error: JMSError, watcher: _Watcher) -> None:
+        """Tell `watcher`, now or later, whether a call raises `error`, which must already have ended its waits."""
         # The garbage collector can end a call at any time, so this iterates over a copy.
         woken = {call for call, future in dict(self._awaited).items() if future.done()}
         if woken:
-            self._withheld[error] = woken
+            self._watched[error, watcher] = woken
         else:
-            self._report(error)
+            watcher(error, False)
 
     def _on_step(self, call: Procedure[Any], raised: BaseException | None) -> None:
-        for error, woken in dict(self._withheld).items():
+        for (error, watcher), woken in dict(self._watched).items():
             woken.discard(call)
-            if is_caused_by(raised, error):
-                del self._withheld[error]
-            elif not woken:
-                del self._withheld[error]
-                self._report(error)
+            is_raised = is_caused_by(raised, error)
+            if is_raised or not woken:
+                del self._watched[error, watcher]
+                watcher(error, is_raised)

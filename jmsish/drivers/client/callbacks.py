@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
+from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -17,7 +18,7 @@ Call = tuple[Callable[..., Any], tuple[Any, ...]]
 
 
 def user_callback(call: Any) -> Any:
-    """Return the application's callback if ``call`` is a send's ``Completion.run``, otherwise ``call``. For logging."""
+    """Return the application's callback if ``call`` wraps one, as ``Completion.run`` does. For logging."""
     return getattr(getattr(call, "__self__", None), "callback", call)
 
 
@@ -34,6 +35,8 @@ class CallbackThread:
     def __init__(self, name: str) -> None:
         self._name = name
         self._calls: Mailbox[list[Call] | threading.Event] = Mailbox()
+        self.unfinished: deque[Call] = deque()
+        """The running callback, and those that are queued."""
         self._lock = threading.Lock()  # keeps work from being queued just as the thread exits
         self._is_ending = False
         self._thread: threading.Thread | None = None
@@ -56,6 +59,7 @@ class CallbackThread:
                 self._thread = start_daemon(log, self._run, self._name)
                 if self._thread is None:
                     return  # leave them in the list for the next attempt
+            self.unfinished.extend(calls)
             self._calls.put(calls.copy())
         calls.clear()
 
@@ -113,6 +117,7 @@ class CallbackThread:
                 log_exception(log, "an application callback failed: %r", user_callback(function))
             finally:
                 self._calling = None
+                self.unfinished.popleft()
             if self._waiters:
                 self._wake_waiters()
 
