@@ -132,6 +132,15 @@ def test_operation_waits_for_the_last_frame(mode, operation, expected):
     assert settlements(peer) == expected
 
 
+@pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
+def test_aborted_body_does_not_keep_a_closed_consumer_attached(mode):
+    peer, session, stream = receive_half(mode)
+    stream.abort()
+    peer.pump()
+    peer.run(session.consumers[0].close())
+    assert peer.take_log() == ["drain", "detach"]
+
+
 def test_acknowledgement_follows_the_last_frame():
     peer, session, stream = receive_half(AcknowledgeMode.CLIENT)
     session.deliveries.acknowledge(None)
