@@ -1,0 +1,1 @@
+from tests.support.client.audit import audit  # noqa: F401
