@@ -19,6 +19,8 @@ class Reporter(Protocol):
 
     def report(self, error: JMSError) -> None: ...
 
+    def warn_once(self, text: str, *arguments: object) -> None: ...
+
 
 class ConnectionContext(Protocol):
     """Connection state and services, without access to sessions. `ClientConnection` documents the members.
