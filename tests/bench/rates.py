@@ -9,11 +9,13 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from importlib.util import find_spec
 from statistics import median
+from urllib.parse import urlsplit
 
 from tests.bench import programs, report
 from tests.bench.clients.profilers import PROFILERS
 from tests.bench.clients.protocol import BATCH, SMALL
 from tests.interop import fetch
+from tests.support.delay_proxy import delayed_port
 
 # A client is steady after this many runs that neither beat its best rate by TOLERANCE nor spend that share in the JIT.
 STEADY_RUNS = 3
@@ -169,6 +171,11 @@ def start_contenders(stack, broker, options):
             return stack.enter_context(programs.artemis())
         return stack.enter_context(programs.bundled_broker(profiling=options.profile_broker, cwd=cwd))
 
+    def add_delay(url):
+        if not options.delay or broker == "vm":
+            return url
+        return f"amqp://127.0.0.1:{stack.enter_context(delayed_port(urlsplit(url).port, options.delay / 1000))}"
+
     def contender(client, helper, pid):
         for process in (client, helper):
             stack.enter_context(closing(process))
@@ -176,6 +183,7 @@ def start_contenders(stack, broker, options):
 
     url, pid = start_broker()
     helper = programs.python_client("helper", "jmsish_sync", url)
+    url = add_delay(url)
     for name in ["jmsish"] if broker == "vm" else options.clients:
         if name in ("qpid-jms", "stomp.py", "presettled", "raw") and broker != "artemis":
             continue
@@ -192,6 +200,7 @@ def start_contenders(stack, broker, options):
         if broker == "tcp":
             url, pid = start_broker(cwd)
             helper = programs.python_client("helper", "jmsish_sync", url, cwd=cwd)
+            url = add_delay(url)
         client = programs.python_client("baseline", "jmsish_sync", url, profiler=options.profile, cwd=cwd)
         yield contender(client, helper, pid)
 
@@ -254,6 +263,7 @@ def add_arguments(parser):
     parser.add_argument("--clients", nargs="+", choices=clients, default=clients, help="clients")
     parser.add_argument("--at", nargs="*", choices=TITLES, default=["tcp", "vm"], help="brokers")
     parser.add_argument("--artemis", action="store_true", help="add Artemis to the brokers")
+    parser.add_argument("--delay", type=float, default=0, help="milliseconds each way, for the measured clients")
     parser.add_argument("--baseline", metavar="DIR", help="also measure the jmsish in another checkout")
     parser.add_argument("--profile", nargs="?", const="time", choices=PROFILERS, help="profile each run; use with -n")
     parser.add_argument("--profile-broker", action="store_true", help="profile the bundled broker over TCP")

@@ -16,6 +16,7 @@ SYNC_SEND = "rates -n 20 --repeat 1 --only sync_send --clients jmsish --at tcp"
 ROUTERS = "routers -n 50 --routers 1 --repeat 1 --megabytes 1 --seconds 0.2 --rounds 1 --transports vm"
 CASES = {
     "rates": ("rates -n 10 --repeat 1", *(workload.title for workload in rates.WORKLOADS.values())),
+    "delay": (f"{SYNC_SEND} --delay 1 --baseline .", "synchronous send", "baseline"),
     "profile": (f"{SYNC_SEND} --profile --profile-broker", "Profile: jmsish", "Profile: broker", "tottime"),
     "counts": (f"{SYNC_SEND} --profile counts --baseline .", "Profile: baseline", "bytecodes", " send"),
     "commit-calls": ("commit-calls --sessions 2 -n 2 --repeat 1", "Calls for each transaction"),
