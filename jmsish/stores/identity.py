@@ -10,10 +10,12 @@ but renews the stamp with that bit clear. It therefore never leaves a mark behin
 
 from __future__ import annotations
 
+import hashlib
 import os
 import secrets
 import sqlite3
 import struct
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -36,19 +38,12 @@ def set_stamp(database: sqlite3.Connection, *, in_use: bool = False) -> None:
 
 
 def check_files(directory: Path) -> bool:
-    """Return whether there is a log to replay.
+    """Return whether there is a log to replay. Nothing may write to the store meanwhile.
 
     Raises:
         StoreError: The log is damaged, foreign or missing, or the database is short. SQLite would silently drop every
             transaction after the damage, and replay any log onto any database.
     """
-    try:
-        return _check_files(directory)
-    except StoreError:
-        return _check_files(directory)  # a running broker may have been writing, so look twice
-
-
-def _check_files(directory: Path) -> bool:
     log = read_log(directory / LOG_NAME)
     with open(directory / FILE_NAME, "rb") as file:
         magic, page_size, write_version, pages, stamp = _parse_header(file.read(_HEADER.size))
@@ -73,6 +68,32 @@ def _check_files(directory: Path) -> bool:
             "happens when a backup is copied over a crashed store; it was not changed, use `jmsish store restore`"
         )
     return True
+
+
+def check_unlocked_files(directory: Path) -> bool:
+    """Do what ``check_files`` does, for a store that a broker may be using.
+
+    A log that is overwritten during the read looks damaged, so an error counts only if the files have not changed.
+    A broker that changes them has checked them at its start. Its lock would prove less: a broker also holds the lock
+    while it refuses a damaged store. Trying the lock could also fail a broker's start.
+    """
+    before = _fingerprint(directory)
+    try:
+        return check_files(directory)
+    except StoreError:
+        if _fingerprint(directory) == before:
+            raise
+        return True
+
+
+def _fingerprint(directory: Path) -> bytes:
+    """Return a hash of what ``check_files`` reads. A modification time can be too coarse to show a write."""
+    with open(directory / FILE_NAME, "rb") as database:
+        digest = hashlib.sha256(database.read(_HEADER.size))
+    with suppress(FileNotFoundError), open(directory / LOG_NAME, "rb") as log:
+        while piece := log.read(1 << 20):
+            digest.update(piece)
+    return digest.digest()
 
 
 def _parse_header(data: bytes) -> tuple[bytes, int, int, int, int]:

@@ -29,7 +29,7 @@ from jmsish.stores.directory import (
     replace_database,
 )
 from jmsish.stores.errors import damaged, is_corruption, translate_errors
-from jmsish.stores.identity import MissingLogError, check_files, set_stamp
+from jmsish.stores.identity import MissingLogError, check_files, check_unlocked_files, set_stamp
 from jmsish.stores.sqlite import FORMAT_VERSION, SCHEMA, connect, read_bodies
 
 Progress = Callable[[str, int, int], None]
@@ -56,7 +56,7 @@ def snapshot(directory: Path, action: str, *, verify_log: bool = True) -> Iterat
 @contextmanager
 def _reading(directory: Path, *, verify_log: bool = True) -> Iterator[sqlite3.Connection]:
     check_complete(directory)
-    has_log = check_files(directory) if verify_log else (directory / LOG_NAME).exists()
+    has_log = check_unlocked_files(directory) if verify_log else (directory / LOG_NAME).exists()
     # Even a reader creates the log, unless it declares the file immutable. That is safe where no broker can start.
     immutable = not (has_log or (os.access(directory, os.W_OK) and os.access(directory / FILE_NAME, os.W_OK)))
     with closing(connect(directory, "immutable=1" if immutable else "mode=ro")) as database:
@@ -113,7 +113,8 @@ def pending_migration(directory: Path) -> str | None:
         if is_new(directory) or ready_copies(directory):
             return None
         check_complete(directory)
-        with closing(connect(directory, "mode=ro" if check_files(directory) else "immutable=1")) as database:
+        has_log = check_unlocked_files(directory)
+        with closing(connect(directory, "mode=ro" if has_log else "immutable=1")) as database:
             ((version,),) = database.execute("PRAGMA user_version")
     if version == FORMAT_VERSION:
         return None

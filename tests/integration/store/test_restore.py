@@ -15,8 +15,10 @@ import jmsish
 from jmsish import EmbeddedBroker
 from jmsish.broker import StoreError
 from jmsish.cli.commands import store as store_command
+from jmsish.cli.main import main
 from jmsish.stores import directory as store_directory
-from jmsish.stores import maintenance, sqlite
+from jmsish.stores import maintenance, sqlite, wal
+from jmsish.stores.directory import DirectoryLock
 from tests.integration.store.support import broker_process, command, copy_as_crashed, files, send, stored
 
 posix_only = pytest.mark.skipif(sys.platform == "win32", reason="Windows does not let open files be replaced")
@@ -72,6 +74,49 @@ def test_log_is_recognised_after_a_checkpoint(tmp_path, backup):
     assert command("check", tmp_path / "copy") == 0
     shutil.copy(backup / "store.db", tmp_path / "copy")
     assert_refused(tmp_path / "copy", "was not written for this store.db")
+
+
+READERS = ["store check data", "store backup data copy", "store restore data copy", "broker --store data --check"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", READERS)
+def test_log_that_a_broker_overwrites_during_the_read_is_no_damage(arguments, tmp_path, monkeypatch, capsys):
+    inspect, logs = wal._inspect, []
+
+    def inspect_while_the_broker_writes(log):
+        for _ in range(8):
+            send(broker.url, "traffic", bytes(40_000))
+        log.peek()  # the reader has the beginning of this log, and the broker then starts a new one
+        with closing(sqlite3.connect("data/store.db")) as database:
+            database.execute("PRAGMA wal_checkpoint(RESTART)")
+        send(broker.url, "traffic", bytes(150_000))
+        logs.append(inspect(log))
+        return logs[-1]
+
+    monkeypatch.chdir(tmp_path)
+    with EmbeddedBroker(store="data") as broker, monkeypatch.context() as patch:
+        send(broker.url, "orders", "saved")
+        patch.setattr(wal, "_inspect", inspect_while_the_broker_writes)
+        assert main(arguments.split()) == 0
+    assert logs[0].damage is not None
+    assert "corrupt" not in "".join(capsys.readouterr())
+    if "copy" in arguments:
+        assert command("check", "copy") == 0
+        assert stored("copy") == ["saved"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("arguments", READERS)
+def test_damaged_log_is_reported_although_the_store_is_locked(crashed, arguments, tmp_path, monkeypatch, capsys):
+    """A broker that a supervisor keeps restarting holds the lock while it refuses the store."""
+    with open(crashed / "store.db-wal", "r+b") as log:
+        log.write(b"garbage")
+    monkeypatch.chdir(tmp_path)
+    with closing(DirectoryLock(crashed)):
+        main(arguments.split())
+    assert "store.db-wal is damaged" in "".join(capsys.readouterr())
+    assert not (tmp_path / "copy" / "store.db").exists()
 
 
 INCOMPLETE = {
