@@ -282,6 +282,53 @@ def destination_of_a_dead_letter(case):
     return letter.jms_destination.name.replace(case.queue, "NAME")
 
 
+def open_other_sources(case, session):
+    """Yield the kind, destination and consumer of each kind of subscription, and of a temporary queue."""
+    for kind in "durable", "shared", "shared_durable":
+        topic = jmsish.Topic(f"{case.queue}-{kind}")
+        yield kind, topic, getattr(session, f"create_{kind}_consumer")(topic, topic.name)
+    yield "plain", case.topic, session.create_consumer(case.topic)
+    for kind in "temporary_queue", "temporary_topic":
+        destination = getattr(session, f"create_{kind}")()
+        yield kind, destination, session.create_consumer(destination)
+
+
+def find_discarded(case, queue, kind):
+    """Take the probe's message from a queue of dead or expired messages, and return whether it was there."""
+    with case.connect().create_session() as session:
+        return session.create_consumer(queue, f"probe = '{case.queue}-{kind}'").receive(5) is not None
+
+
+@probe
+def poison_messages_of_subscriptions_and_temporary_queues(case):
+    if case.is_rabbitmq:  # it has no default dead-letter queue
+        return None
+    session, seen = case.connect(client_id=case.queue).create_session(transacted=True), {}
+    for kind, destination, consumer in open_other_sources(case, session):
+        for body in "a", "next":
+            case.jms.send(destination, body, properties={"probe": f"{case.queue}-{kind}"})
+        deliveries = 0
+        while deliveries < 12 and consumer.receive(TIMEOUT).body == "a":
+            deliveries += 1
+            session.rollback()
+        session.commit()
+        seen[kind] = deliveries, find_discarded(case, "DLQ", kind)
+    return seen
+
+
+@probe
+def expired_messages_of_subscriptions_and_temporary_queues(case):
+    if case.is_rabbitmq:
+        return None
+    session, seen = case.connect(client_id=case.queue, prefetch=0).create_session(), {}
+    for kind, destination, consumer in open_other_sources(case, session):
+        case.jms.send(destination, "a", properties={"probe": f"{case.queue}-{kind}"}, time_to_live=0.01)
+        case.jms.send(destination, "next")
+        time.sleep(0.05)  # no event shows that a message has expired
+        seen[kind] = consumer.receive(TIMEOUT).body, find_discarded(case, "ExpiryQueue", kind)
+    return seen
+
+
 # Queue operations
 
 

@@ -7,6 +7,7 @@ from typing import Any
 from jmsish.broker.common.annotations import annotated
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.bindings import TOPIC
+from jmsish.broker.config.settings import DEFAULT_SETTINGS, QueueSettings
 from jmsish.broker.emulation.nodes import EmulatedNodes
 from jmsish.broker.exchanges.exchange import Exchange
 from jmsish.broker.nodes.filters import DEFAULT_KEYS
@@ -90,6 +91,12 @@ class ArtemisNodes(EmulatedNodes):
             name += ":shared-volatile"
         scoped = f"{name}:global" if subscription.client_id is None else f"{subscription.client_id}.{name}"
         return subscription.spec.topic, scoped
+
+    def _create(self, name: str, settings: QueueSettings, owner: object = None) -> Queue:
+        # Artemis applies its address settings to subscriptions and temporary queues too.
+        if settings == DEFAULT_SETTINGS:
+            settings = self._default_settings(name)
+        return super()._create(name, settings, owner)
 
     def delete(self, queue: Queue) -> None:
         self._addresses.pop(queue.name, None)

@@ -71,6 +71,24 @@ def test_crashed_store_opens(version, tmp_path):
 
 
 @pytest.mark.slow
+def test_stored_subscription_of_the_artemis_emulation_keeps_its_settings(tmp_path):
+    """Release 1.0.0 gave it no delivery limit, and delivered its message 12 times."""
+    directory = shutil.copytree(Path(__file__).parent / "artemis-1.0.0", tmp_path / "store")
+    with jmsish.EmbeddedBroker(store=directory, profile="artemis") as broker:
+        with jmsish.connect(broker.url) as connection:
+            session = connection.create_session(transacted=True)
+            session.create_shared_durable_consumer(jmsish.Topic("news"), "new")
+            consumer = session.create_shared_durable_consumer(jmsish.Topic("news"), "archive")
+            for _ in range(11):
+                assert consumer.receive(60).body == "headline"
+                session.rollback()
+        broker.restart()
+        settings = {each.name: broker.queue(each.queue).settings for each in broker.subscriptions()}
+    limits = {name: (each.max_delivery_attempts, each.expiry_address) for name, each in settings.items()}
+    assert limits == {"archive": (0, ""), "new": (10, "ExpiryQueue")}
+
+
+@pytest.mark.slow
 def test_kill_during_the_migration_leaves_version_1(tmp_path):
     directory = copy_fixture(1, tmp_path)
     assert subprocess.run([sys.executable, "-c", KILLED_BEFORE_COMMIT, directory], timeout=60).returncode == 9
