@@ -20,6 +20,7 @@ from jmsish.contrib.inbox import Attempt, Inbox, is_write
 from jmsish.contrib.list_claim import ClaimAgain
 from jmsish.contrib.rows import split_rows
 from jmsish.contrib.storage import State
+from jmsish.errors import IllegalStateError
 
 _DEFAULT_POOL_SIZE = 4  # that of psycopg_pool
 _OUTBOX_INSERT = re.compile(r'INSERT INTO ["`]jmsish_outbox["`]')
@@ -107,6 +108,7 @@ def _call_in_transaction(database: str, attempt: Attempt, call_next: Callable[[]
 
     connection = connections[database]
     sql = ConnectionSQL(connection)
+    is_outermost = not connection.in_atomic_block
     with transaction.atomic(database):
         try:
             attempt.insert_claim(sql)
@@ -132,6 +134,12 @@ def _call_in_transaction(database: str, attempt: Attempt, call_next: Callable[[]
             wake_on_commit(database)
         attempt.before_commit()
         _guard_hooks(database, attempt, result)
+    # Django ends the innermost block, whichever one is left.
+    if is_outermost and connection.in_atomic_block:
+        raise IllegalStateError(
+            "the inbox's transaction was not committed, because the handler has left an atomic() block open: end each "
+            "block, and finish each generator that contains one, before the handler returns"
+        )
     return result
 
 

@@ -24,6 +24,7 @@ from jmsish.contrib.sqlalchemy.inserts import INSERTS
 from jmsish.contrib.sqlalchemy.pending_rows import discard_rows
 from jmsish.contrib.sqlalchemy.statement_watch import StatementWatch
 from jmsish.contrib.sqlalchemy.storage import outbox_name
+from jmsish.errors import IllegalStateError
 
 # What a handler returns must stay readable after the session has committed.
 SESSION_OPTIONS: dict[str, Any] = {"join_transaction_mode": "create_savepoint", "expire_on_commit": False}
@@ -47,6 +48,7 @@ class HandlerSession:
         self._transaction = connection.get_transaction()
         self._savepoint_numbers = count(1)
         self._finish: Callable[[], None] | None = None
+        self._commit_error: Exception | None = None  # kept because a subclass's commit() may swallow it
         self._spoiled_by: BaseException | None = None  # the error of a call that could not be undone
         self._written_in: SessionTransaction | None = None
         self._earlier_errors = [sys.exc_info()[1]]
@@ -206,6 +208,7 @@ class HandlerSession:
             finish()
             return result
         self._finish = finish
+        # A single message keeps the release, which ends a read-only mode that the inbox has not seen.
         if isinstance(attempt, ListAttempt) and connection.dialect.name == "postgresql":
             vars(connection)["execute"] = partial(handler_connection.execute_before_commit, connection, attempt.access)
         try:
@@ -213,13 +216,22 @@ class HandlerSession:
         except DBAPIError:
             self._watch.check()  # its error says more than that a savepoint does not exist
             raise
+        if attempt.context._outcome is None:
+            raise self._commit_error or IllegalStateError(
+                f"{type(session).__name__}.commit() returned without committing the inbox's transaction: have it call "
+                "Session.commit() even if the session has no changes, and let its errors pass"
+            )
         return result
 
     def _on_session_commit(self) -> None:
         """Commit for real where the session calls ``after_commit``, so that its other events keep their order."""
         if self._finish is not None and not self._session.in_nested_transaction():
             finish, self._finish = self._finish, None
-            finish()
+            try:
+                finish()
+            except Exception as error:
+                self._commit_error = error
+                raise
 
 
 async def _get_current_error() -> BaseException | None:

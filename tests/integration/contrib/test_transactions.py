@@ -24,6 +24,9 @@ class TestPlain(SQLiteTransactionScenarios, SessionScenarios, DelayScenarios):
 class TestAsyncio(AsyncSessionScenarios):
     test_commit_on_the_driver = TestPlain.test_handler_that_commits_on_the_driver_is_dead_lettered_and_can_be_replayed
     test_close_under_a_retry = TestPlain.test_close_ignores_the_error_that_middleware_is_retrying
+    create_inbox = TestPlain.create_inbox
+    test_commit_that_does_nothing = TestPlain.test_message_fails_if_the_sessions_commit_does_not_commit
+    test_swallowed_commit_error = TestPlain.test_message_is_retried_if_the_sessions_commit_swallows_an_error
     test_wait_for_the_pool = TestPlain.test_wait_for_the_pool_is_reported_as_that
 
     @pytest.fixture

@@ -35,6 +35,7 @@ QUICK_IN_DJANGO = (
     "test_dropped_connection_costs_no_attempt",
     "test_connection_to_a_read_only_standby_is_discarded",
     "test_swallowed_error_does_not_acknowledge_a_rolled_back_message",
+    "test_block_that_a_handler_leaves_open",
     "test_commit_statement_is_noticed",
     "test_handler_that_rolls_back_on_the_driver",
     "test_user_who_may_only_insert_records",
@@ -155,6 +156,21 @@ def test_relay_returns_connections_to_the_drivers_pool_as_it_found_them(project,
             assert (connection.autocommit, connection.isolation_level) == (autocommit, None)
             assert connection.execute("SHOW statement_timeout").fetchone() == ("0",)
             connection.close()
+
+
+def test_handler_that_turns_read_only_in_a_function_is_called_once(project, broker):
+    """The release of the session's savepoint ends that mode, so a single message cannot save its round trip."""
+    project.sql("CREATE OR REPLACE FUNCTION enter_report() RETURNS void LANGUAGE sql AS 'SET TRANSACTION READ ONLY'")
+    calls = []
+
+    def report(context):
+        calls.append(context.attempt)
+        project.execute(context, "SELECT enter_report()")
+
+    publish(broker, "orders", "a")
+    with create_billing(project, broker, before=report) as worker:
+        wait_for(lambda: worker.health.processed)
+    assert (calls, project.effects) == ([1], ["a"])
 
 
 @pytest.mark.slow

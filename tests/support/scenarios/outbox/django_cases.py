@@ -416,6 +416,18 @@ def test_swallowed_model_error_does_not_acknowledge_a_rolled_back_message(projec
     assert (run_until(worker, 1).dead_lettered, Order.objects.count(), OutboxMessage.objects.count()) == (1, 1, 0)
 
 
+def test_block_that_a_handler_leaves_open_does_not_acknowledge_an_uncommitted_message(project, broker):
+    worker = project.worker(broker.url)
+
+    @worker.listener("orders", middleware=[outbox.inbox], max_attempts=1)
+    def bill(order: str, context):
+        transaction.atomic().__enter__()
+        project.add_effect(context, order)
+
+    publish(broker, "orders", "a")
+    assert (run_until(worker, 1).dead_lettered, project.effects) == (1, [])
+
+
 def test_commit_on_the_driver_inside_an_outer_transaction_is_dead_lettered_and_can_be_replayed(project, broker):
     def in_transaction(context, call_next):
         with transaction.atomic():

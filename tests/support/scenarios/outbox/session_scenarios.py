@@ -14,7 +14,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 import jmsish
 from jmsish.contrib.sqlalchemy import Outbox
-from tests.support.app import TIMEOUT, wait_for
+from tests.support.app import TIMEOUT, take, wait_for
 from tests.support.scenarios.outbox.bulk_scenarios import read_bodies
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 from tests.support.scenarios.outbox.server_fault_scenarios import OUTAGES, cause_error
@@ -39,6 +39,23 @@ class OtherBase(DeclarativeBase):
 class OtherEffect(OtherBase):
     __tablename__ = "effects"
     name: Mapped[str] = mapped_column(sqlalchemy.String(50), primary_key=True)
+
+
+class CommitsOnlyChanges(Session):
+    def commit(self):
+        if self.new or self.dirty or self.deleted:
+            super().commit()
+
+
+class OnlyFlushes(Session):
+    def commit(self):
+        self.flush()
+
+
+class SwallowsErrors(Session):
+    def commit(self):
+        with suppress(ValueError):
+            super().commit()
 
 
 def map_early_model():
@@ -120,6 +137,40 @@ class SessionScenarios:
         inbox = Outbox(project.app_engine, sessionmaker=project.sessionmaker(**{option: False})).inbox
         assert handle(project, broker, inbox, work, max_attempts=1).processed == 1
         assert (project.effects, len(read_keys(project))) == (["a"], 1)
+
+    def create_inbox(self, project, session_class):
+        argument = "class_" if project.sessionmaker is sqlalchemy.orm.sessionmaker else "sync_session_class"
+        return Outbox(project.app_engine, sessionmaker=project.sessionmaker(**{argument: session_class})).inbox
+
+    @pytest.mark.parametrize("list_size", [None, 2])
+    @pytest.mark.parametrize("session_class", [CommitsOnlyChanges, OnlyFlushes])
+    def test_message_fails_if_the_sessions_commit_does_not_commit(self, project, broker, session_class, list_size):
+        worker, inbox = project.worker(broker.url), self.create_inbox(project, session_class)
+
+        @worker.listener("orders", middleware=[inbox], max_attempts=1, list_size=list_size)
+        def bill(orders, context):
+            context.state["db"].execute(INSERT)
+            context.send("invoices", "a")
+
+        publish(broker, "orders", "a", "b")
+        assert run_until(worker, 2).dead_lettered == 2
+        assert (project.effects, read_keys(project), broker.declare_queue("invoices").depth) == ([], [], 0)
+        error = take(broker.url, "orders.dead", 2)[0].properties["jmsish_error"]
+        assert f"{session_class.__name__}.commit() returned without committing" in error
+
+    @pytest.mark.parametrize("failing_step", ["flush", "commit"])
+    def test_message_is_retried_if_the_sessions_commit_swallows_an_error(self, project, broker, failing_step):
+        def fail(*_):
+            raise ValueError("this step fails on purpose")
+
+        def work(context):
+            db = context.state["db"]
+            db.add(Effect(name=f"attempt {context.attempt}"))
+            if context.attempt == 1:
+                event.listen(*((db, "before_flush") if failing_step == "flush" else (db.connection(), "commit")), fail)
+
+        assert handle(project, broker, self.create_inbox(project, SwallowsErrors), work).failures == 1
+        assert (project.effects, len(read_keys(project))) == (["attempt 2"], 1)
 
     @pytest.mark.parametrize("place", [0, 1], ids=["outside", "inside"])
     def test_close_ignores_the_error_that_middleware_is_retrying(self, project, broker, place):
