@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
-from sqlalchemy import URL, Connection, CursorResult, Engine, Insert, MetaData, Table, __version__
+from sqlalchemy import URL, Connection, CursorResult, Engine, Insert, MetaData, Table, __version__, inspect
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session
 from sqlalchemy.util.concurrency import in_greenlet
@@ -24,17 +26,23 @@ from jmsish.contrib.sqlalchemy.pending_rows import (
 )
 from jmsish.contrib.sqlalchemy.storage import outbox_name, read_schema
 
+_log = logging.getLogger("jmsish.app")
+
 _Bind = Engine | Connection
 
 
 class _LazyRowClass:
-    """Maps a class for pending rows at its first use."""
+    """Maps a class for pending rows at its first use, and again after ``clear_mappers``."""
 
     def __init__(self, get_table: Callable[[], Table]) -> None:
         self._get_table = get_table
         self._mapped: list[type[PendingRow]] = []
 
     def get(self) -> type[PendingRow]:
+        for row_class in list(self._mapped):
+            if inspect(row_class, raiseerr=False) is None:
+                with suppress(ValueError):  # another thread has removed it
+                    self._mapped.remove(row_class)
         if not self._mapped:
             self._mapped.append(map_row_class(self._get_table()))
         # Threads may each have mapped one. All take the first, because a flush keeps the order only within a class.
@@ -53,6 +61,7 @@ class RowWriter:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
+        self._has_warned = False
         self._schema = schema = read_schema(engine)
         self._name = outbox_name(engine) if self._schema else None
         self._options = {"schema_translate_map": {None: self._schema}} if self._schema else {}
@@ -84,6 +93,8 @@ class RowWriter:
         result = db.execute(statement, values, execution_options=self._options, bind_arguments=arguments)
         if isinstance(result, CursorResult):  # asking a session for its connection might route to another
             wake_on_commit(result.context.root_connection, self._name)
+            if _routes_rows(db):
+                self._warn_of_other_database(result.context.root_connection)
 
     def add(self, session: Session, rows: Sequence[dict[str, Any]]) -> None:
         """Have rows inserted when the session flushes, or else before its transaction ends."""
@@ -95,7 +106,26 @@ class RowWriter:
         row_class = (self._own_class if bind is not None or self._schema else _shared_class).get()
         if bind is not None:
             session.bind_mapper(row_class, bind)
-        add_row(session, row_class(rows, self._name), bind or session.bind)
+        row = row_class(rows, self._name)
+        if _routes_rows(session):
+            row.on_insert = self._warn_of_other_database
+        add_row(session, row, bind or session.bind)
+
+    def _warn_of_other_database(self, connection: Connection) -> None:
+        """Warn once if a row has gone to a database of another name. Another host may be only a pooler's."""
+        if self._has_warned or connection.engine.pool is self._engine.pool:
+            return
+        own = _name_database(self._engine.url)
+        used = _name_database(connection.engine.url)
+        if own and used and own != used:
+            self._has_warned = True
+            _log.warning(
+                "the session's get_bind() has put a message for the outbox of the database %r into that of %r, so it "
+                "does not commit together with work in the former. Unless that is intended, send on "
+                "session.connection(bind_arguments={'bind': engine}), with the outbox's engine",
+                own,
+                used,
+            )
 
     def _choose_bind(self, session: Session) -> _Bind | None:
         """Return the bind of a session that leads to the outbox's database, or None to leave the choice to the session.
@@ -127,9 +157,18 @@ def _will_autoflush(db: Session | Connection) -> bool:
     return isinstance(db, Session) and db.autoflush and not db._flushing and not __version__.startswith("2.0.")
 
 
+def _routes_rows(session: Session) -> bool:
+    """Return whether a session's own code chooses the rows' database. A plain bind may be an alias of the outbox's."""
+    return type(session).get_bind is not Session.get_bind and tables.outbox not in _read_binds(session)
+
+
 def _locate(url: URL) -> tuple[object, ...]:
+    return url.host, url.port, _name_database(url)
+
+
+def _name_database(url: URL) -> str | None:
     is_file = url.get_backend_name() == "sqlite"
-    return url.host, url.port, os.path.abspath(url.database) if is_file and url.database else url.database
+    return os.path.abspath(url.database) if is_file and url.database else url.database
 
 
 def _read_binds(session: Session) -> Mapping[object, _Bind]:

@@ -1,13 +1,15 @@
 """The ways in which applications set up SQLAlchemy, on SQLite."""
 
 import asyncio
+import subprocess
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from sqlalchemy import create_engine, event, text
+from sqlalchemy import NullPool, create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
@@ -124,6 +126,87 @@ def test_row_joins_the_connection_that_a_session_is_bound_to(project, accounts, 
         assert project.waiting == 0
         connection.commit()
     assert (project.waiting, accounts.waiting) == (1, 0)
+
+
+def route_to(engine):
+    """Return a session class that chooses its engine as Flask-SQLAlchemy's does, without `binds`."""
+
+    class RoutingSession(Session):
+        def get_bind(self, *arguments, bind=None, **keywords):
+            return bind or getattr(engine, "sync_engine", engine)
+
+    return RoutingSession
+
+
+# The arguments of a session, given the same three engines, and whether its rows deserve a warning.
+ROUTES = {
+    "routed elsewhere": (lambda own, twin, other: {"class_": route_to(other)}, True),
+    "routed to the default": (lambda own, twin, other: {"class_": route_to(other), "bind": other}, True),
+    "routed home": (lambda own, twin, other: {"class_": route_to(own)}, False),
+    "routed to a twin": (lambda own, twin, other: {"class_": route_to(twin)}, False),
+    "bound to another name, as a pooler's": (lambda own, twin, other: {"class_": Session, "bind": other}, False),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize(("arguments", "warns"), ROUTES.values(), ids=ROUTES)
+def test_row_that_a_session_routes_to_another_database_is_warned_of_once(
+    project, accounts, caplog, monkeypatch, tmp_path, arguments, warns, is_async
+):
+    monkeypatch.chdir(tmp_path)
+    urls = [project.engine.url, project.engine.url.set(database="shop.db"), accounts.engine.url]
+    driver, create = ("sqlite+aiosqlite", create_async_engine) if is_async else ("sqlite", create_engine)
+    engines = [create(url.set(drivername=driver, query={"timeout": "31.25"}), poolclass=NullPool) for url in urls]
+    outbox, options = Outbox(engines[0]), arguments(*engines)
+    session_class = options.pop("class_")
+
+    async def send():
+        async with AsyncSession(sync_session_class=session_class, **options) as db, db.begin():
+            outbox.send(db, "orders", "a")
+
+    for _ in range(2):
+        if is_async:
+            asyncio.run(send())
+        else:
+            with session_class(**options) as db, db.begin():
+                outbox.send(db, "orders", "a")
+    assert project.waiting + accounts.waiting == 2
+    assert ["shop.db" in each and "accounts.db" in each for each in caplog.messages] == [True] * warns
+    assert "31.25" not in caplog.text  # the rest of a URL can hold secrets
+
+
+def test_routing_sessions_connection_takes_the_row_to_the_outboxs_database(project, accounts, caplog):
+    with route_to(accounts.engine)() as db, db.begin():
+        project.outbox.send(db.connection(bind_arguments={"bind": project.engine}), "orders", "a")
+    assert (project.waiting, accounts.waiting, caplog.messages) == (1, 0, [])
+
+
+SEND_AND_CLEAR_MAPPERS = """
+import asyncio, sys
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import clear_mappers
+from jmsish.contrib.sqlalchemy import Outbox
+
+async def main():
+    engine = create_async_engine(sys.argv[1])
+    outbox = Outbox(engine)
+    for _ in range(2):
+        async with AsyncSession(engine) as db, db.begin():
+            outbox.send(db, "orders", "a")
+        clear_mappers()
+    await engine.dispose()
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_asyncio_session_sends_after_the_mappers_were_cleared(project):
+    """This needs a process of its own, because other tests have mapped classes."""
+    url = project.engine.url.set(drivername="sqlite+aiosqlite").render_as_string()
+    subprocess.run([sys.executable, "-c", SEND_AND_CLEAR_MAPPERS, url], check=True, timeout=60)
+    assert project.waiting == 2
 
 
 @pytest.mark.slow
