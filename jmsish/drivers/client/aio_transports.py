@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from socket import AF_INET, AF_INET6
 from ssl import SSLContext
 from typing import Protocol, TypeVar, cast
 
+from jmsish.drivers.client.aio_addresses import create_connection
 from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, combine_layers, describe_failure, handshake_stage
 from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
-from jmsish.drivers.transports.tcp import address_text, create_client_tls, describe_connect_error, prefers_ipv4
+from jmsish.drivers.transports.tcp import address_text, create_client_tls, describe_connect_error
 from jmsish.drivers.transports.websocket import WebSocketCodec
 from jmsish.errors import ConnectionLostError
 from jmsish.options import Proxy
 
 T = TypeVar("T")
-P = TypeVar("P", bound=asyncio.Protocol)
 
 CLOSE_WAIT = 0.1
 """Seconds to wait for a closing socket to send its remaining output."""
@@ -331,20 +330,6 @@ class LayeredSocket(AsyncSocket):
         super().close()
 
 
-async def create_connection(factory: Callable[[], P], host: str, port: int) -> P:
-    """Connect a new protocol object to the host, trying its addresses in the same order as the threaded client."""
-    loop = asyncio.get_running_loop()
-    if not prefers_ipv4(host):
-        return (await loop.create_connection(factory, host, port))[1]
-    try:
-        return (await loop.create_connection(factory, host, port, family=AF_INET))[1]
-    except OSError as error:
-        try:
-            return (await loop.create_connection(factory, host, port, family=AF_INET6))[1]
-        except OSError:  # IPv6 may be disabled, which says nothing about the broker
-            raise error from None
-
-
 async def await_connect(
     connecting: Awaitable[T], address: str, timeout: float | None, get_stage: Callable[[], str] = str
 ) -> T:
@@ -383,18 +368,21 @@ async def connect_layered(
     try:
         layer = combine_layers(create_client_tls(ssl_context, server_hostname or host, address), websocket)
         route = address if proxy is None else f"{address} through the proxy {address_text(proxy.host, proxy.port)}"
-        await await_connect(_connect(transport, host, port, layer, proxy), route, timeout, lambda: transport.stage)
+        connecting = _connect(transport, host, port, layer, proxy, timeout)
+        await await_connect(connecting, route, timeout, lambda: transport.stage)
     except BaseException:
         transport.cut()
         raise
     driver.attach(transport)
 
 
-async def _connect(transport: LayeredSocket, host: str, port: int, layer: Layer | None, proxy: Proxy | None) -> None:
+async def _connect(
+    transport: LayeredSocket, host: str, port: int, layer: Layer | None, proxy: Proxy | None, timeout: float | None
+) -> None:
     if proxy is None:
-        await create_connection(lambda: transport, host, port)
+        await create_connection(lambda: transport, host, port, timeout)
     else:
-        await create_connection(lambda: transport, proxy.host, proxy.port)
+        await create_connection(lambda: transport, proxy.host, proxy.port, timeout)
         await transport.tunnel(ProxyTunnel(proxy, address_text(host, port)))
     if layer is not None:
         await transport.upgrade(layer)

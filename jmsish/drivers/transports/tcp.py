@@ -18,6 +18,7 @@ import socket
 import ssl
 import sys
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import IPv6Address, ip_address
 from typing import Any
@@ -60,6 +61,9 @@ def is_loopback(host: str) -> bool:
         return address.ipv4_mapped.is_loopback
     return address.is_loopback
 
+
+AddressInfo = tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]
+"""One result of ``getaddrinfo``."""
 
 REFUSALS_ARE_SLOW = sys.platform == "win32"
 
@@ -145,10 +149,19 @@ def prefers_ipv4(host: str) -> bool:
     return REFUSALS_ARE_SLOW and host.lower() == "localhost"
 
 
-def resolve_host(host: str, port: int) -> list[tuple[socket.AddressFamily, socket.SocketKind, int, str, Any]]:
+def resolve_host(host: str, port: int) -> list[AddressInfo]:
     """Return the results of ``getaddrinfo`` in the order in which to try them."""
-    addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return sort_addresses(host, socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+
+
+def sort_addresses(host: str, addresses: Iterable[AddressInfo]) -> list[AddressInfo]:
+    """Return the host's addresses in the order in which to try them."""
     return sorted(addresses, key=lambda each: prefers_ipv4(host) and each[0] != socket.AF_INET)
+
+
+def time_for_address(deadline: float | None, now: float, untried: int) -> float | None:
+    """Return one address's share of the remaining seconds, so that an unresponsive one cannot use them all."""
+    return None if deadline is None else (deadline - now) / untried
 
 
 def connect_socket(host: str, port: int, deadline: float | None) -> socket.socket:
@@ -156,8 +169,7 @@ def connect_socket(host: str, port: int, deadline: float | None) -> socket.socke
     addresses = resolve_host(host, port)
     failure: OSError | None = None
     for index, (family, kind, protocol, _, address) in enumerate(addresses):
-        # Split the remaining time, so that one unresponsive address cannot use all of it.
-        remaining = None if deadline is None else (deadline - monotonic()) / (len(addresses) - index)
+        remaining = time_for_address(deadline, monotonic(), len(addresses) - index)
         if remaining is not None and remaining <= 0:
             break
         try:

@@ -4,10 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import importlib
 from collections.abc import Awaitable, Coroutine
-from typing import Any
+from importlib.util import find_spec
+from typing import Any, TypeVar
+
+import pytest
+
+T = TypeVar("T")
 
 TIMEOUT = 30.0
+
+LOOPS = ["asyncio", pytest.param("uvloop", marks=pytest.mark.skipif(not find_spec("uvloop"), reason="needs uvloop"))]
 
 
 def run_scenario(scenario: Coroutine[Any, Any, None]) -> None:
@@ -23,3 +31,8 @@ async def cancelled_after(iterations: int, call: Awaitable[Any]) -> Any:
     with contextlib.suppress(asyncio.CancelledError):
         return await task
     return None
+
+
+def run_on(loop: str, scenario: Coroutine[Any, Any, T]) -> T:
+    """Run a scenario on the event loop of the module `asyncio` or `uvloop`."""
+    return importlib.import_module(loop).run(asyncio.wait_for(scenario, TIMEOUT))

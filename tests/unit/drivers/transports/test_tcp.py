@@ -76,16 +76,6 @@ def test_zero_timeout_fails_before_connecting() -> None:
         connect_tcp("127.0.0.1", port, timeout=0)
 
 
-def test_next_address_of_a_host_is_tried(monkeypatch: pytest.MonkeyPatch, silent: socket.socket) -> None:
-    good = silent.getsockname()[1]
-    with vacant_port() as bad:
-        addresses = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", port)) for port in (bad, good)]
-        monkeypatch.setattr(sockets.socket, "getaddrinfo", lambda *_, **__: addresses)
-        transport = connect_tcp("two.example", 5672, timeout=TIMEOUT)
-    assert transport.peer == "two.example:5672"
-    transport.close()
-
-
 def test_address_formatting() -> None:
     assert address_text("broker.example", 5672) == "broker.example:5672"
     assert address_text("::1", 5671) == "[::1]:5671"
@@ -195,11 +185,3 @@ def test_descriptors_are_not_inheritable(tcp: ToyServer) -> None:
     is_inheritable = os.get_handle_inheritable if WINDOWS else os.get_inheritable
     assert not is_inheritable(transport.fileno())
     assert tcp.listener is not None and not is_inheritable(tcp.listener.fileno())
-
-
-def test_unsupported_address_family_is_skipped(silent: socket.socket, monkeypatch: pytest.MonkeyPatch) -> None:
-    address = silent.getsockname()
-    addresses = [(family, socket.SOCK_STREAM, 0, "", address) for family in (255, socket.AF_INET)]
-    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: addresses)
-    with sockets.connect_socket(*address, None) as connected:
-        assert connected.getpeername() == address
