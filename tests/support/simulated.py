@@ -30,8 +30,8 @@ def count_alive(references):
 class Node:
     """A broker behind a proxy. `attempts` counts the connections to it, in any condition."""
 
-    def __init__(self, config=None):
-        self.broker = SimulatedBroker(config)
+    def __init__(self, config=None, **options):
+        self.broker = SimulatedBroker(config, **options)
         self.proxy = Proxy(self.broker.port)
         self.url = f"amqp://{HOST}:{asyncio.get_running_loop().listen(self._accept)}"
         self.failover_url = f"failover:({self.url})"
