@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from ssl import SSLContext
 from typing import Protocol, TypeVar, cast
 
@@ -44,6 +46,9 @@ class AsyncTransport(Protocol):
 
     def abandon(self) -> None:
         """Release the transport after its event loop has closed."""
+
+    def disown(self) -> None:
+        """Release a forked child's copy, without using the event loop."""
 
     def cut(self) -> None: ...
 
@@ -121,6 +126,9 @@ class AsyncPipe:
     def abandon(self) -> None:
         self._pipe.set_reader(None)
         self._pipe.close()  # thread-safe
+
+    def disown(self) -> None:
+        """Do nothing: the parent has its own copy of the pipe."""
 
     def cut(self) -> None:
         self._pipe.close()
@@ -208,6 +216,19 @@ class AsyncSocket(asyncio.Protocol):
     def abandon(self) -> None:
         """Drop the asyncio transport, whose finalizer closes the socket."""
         self._transport = None
+
+    def disown(self) -> None:
+        """Replace the socket with the null device.
+
+        Closing the asyncio transport would remove the socket from the epoll set, which the parent shares. Closing only
+        the descriptor would free its number, and the transport's finalizer would later close an unrelated file.
+        """
+        if self._transport is None or self._lost is None or self._lost.done():
+            return
+        sock = self._transport.get_extra_info("socket")
+        if sock is not None and sock.fileno() >= 0:
+            with suppress(OSError), open(os.devnull, "rb", buffering=0) as null:
+                os.dup2(null.fileno(), sock.fileno(), inheritable=False)
 
     def cut(self) -> None:
         if self._transport is not None:

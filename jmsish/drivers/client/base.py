@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 
 from jmsish._util.real_time_deadline import RealTimeDeadline
 from jmsish._util.time import monotonic
@@ -70,6 +71,15 @@ class BaseDriver(ABC):
     def is_inherited(self) -> bool:
         """Whether this is a forked child. uWSGI forks without running Python's hooks, so clean-up must ask."""
         return os.getpid() != self._pid
+
+    def _fail_inherited(self, peer: str) -> None:
+        """Fail the core in a forked child, without calling any of the application's callbacks."""
+        self.core.notifier.exception_listener = None
+        if self.core.failure is None:
+            text = f"the connection to {peer} belongs to the parent process; create a new one after fork"
+            with suppress(Exception):  # a parent thread may have left the core half updated
+                self.core.fail(ConnectionLostError(text, scope="connection"))
+        self.core.calls.clear()
 
     @abstractmethod
     def release(self) -> None:

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import socket
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
 import jmsish
+from jmsish import aio
 from jmsish.drivers.client.threaded import ThreadedDriver
-from tests.support.jms.blocking import TIMEOUT
+from tests.support.drivers.aio import LOOPS, run_on
+from tests.support.jms.blocking import TIMEOUT, Blocking, inline
 from tests.support.jms.tls import client_context, server_context
 
 pytestmark = [
@@ -88,6 +92,78 @@ def test_child_close_does_not_affect_parent(transport: str) -> None:
         session.commit()
         assert [consumer.receive(timeout=TIMEOUT).text for _ in range(2)] == ["before", "after"]
         session.commit()
+
+
+def run_with_connection(runtime, url, scenario, **options):
+    async def use(connection):
+        try:
+            await scenario(connection)
+        finally:
+            await connection.close()
+
+    async def connect_and_use():
+        await use(await aio.connect(url, **options))
+
+    if runtime == "threads":
+        inline(use(Blocking(jmsish.connect(url, **options))))
+    else:
+        run_on(runtime, connect_and_use())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("transport", ["vm", "tcp", "tls"])
+@pytest.mark.parametrize("runtime", ["threads", *LOOPS])
+def test_connection_works_only_in_the_parent(runtime, transport, broker):
+    async def scenario(connection):
+        session = await connection.create_session()
+        producer, consumer = await session.create_producer(QUEUE), await session.create_consumer(QUEUE)
+
+        async def use_in_child():
+            with pytest.raises(jmsish.ConnectionLostError, match="belongs to the parent process"):
+                await producer.send("from the child")
+            await connection.close()
+
+        def action():
+            if runtime == "threads":
+                inline(use_in_child())
+            else:
+                with ThreadPoolExecutor(1) as pool:  # this thread is still inside the parent's loop
+                    pool.submit(asyncio.run, use_in_child()).result()
+
+        in_child(action)
+        await producer.send("from the parent")
+        assert (await consumer.receive(TIMEOUT)).text == "from the parent"
+
+    url = (
+        broker.url
+        if transport == "vm"
+        else broker.listen(ssl_context=server_context() if transport == "tls" else None).url
+    )
+    run_with_connection(runtime, url, scenario, **({"ssl_context": client_context()} if transport == "tls" else {}))
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="reads /proc")
+@pytest.mark.parametrize("runtime", ["threads", *LOOPS])
+def test_child_does_not_keep_a_connection_open(runtime, broker):
+    """Otherwise the broker would hold the messages of a parent that has died."""
+
+    def list_sockets():
+        links = {os.path.realpath(f"/proc/self/fd/{name}").rpartition("/")[2] for name in os.listdir("/proc/self/fd")}
+        return {link for link in links if link.startswith("socket:")}
+
+    async def scenario(connection):
+        transport = getattr(connection, "raw", connection)._driver.transport
+        sock = transport if runtime == "threads" else transport._transport.get_extra_info("socket")
+        name = f"socket:[{os.fstat(sock.fileno()).st_ino}]"
+
+        def assert_closed():
+            assert name not in list_sockets()
+
+        assert name in list_sockets()
+        in_child(assert_closed)
+
+    run_with_connection(runtime, broker.listen().url, scenario)
 
 
 @pytest.mark.slow
