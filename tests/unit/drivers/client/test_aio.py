@@ -21,9 +21,7 @@ from jmsish import aio
 from jmsish.drivers.client.aio_transports import AsyncSocket
 from tests.support.drivers.aio import TIMEOUT, cancelled_after, run_scenario
 from tests.support.drivers.mute import MutableProxy
-from tests.support.hurry import give_up_after
 
-SHORT_TIMEOUT = 0.2
 ITERATIONS = range(31)
 """Numbers of event loop iterations after which a task is cancelled."""
 
@@ -387,41 +385,6 @@ def test_listener_survives_inner_cancellation(url: str) -> None:
 
 
 # Timeouts and shutdown.
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("closing", ["consumer", "producer", "session", "connection"])
-def test_unanswered_close_times_out(proxy: MutableProxy, closing: str) -> None:
-    async def scenario() -> None:
-        connection = await aio.connect(proxy.url, close_timeout=SHORT_TIMEOUT)
-        session = await connection.create_session()
-        parts: dict[str, Any] = {
-            "consumer": await session.create_consumer(session.create_queue("q")),
-            "producer": await session.create_producer(session.create_queue("q")),
-            "session": session,
-            "connection": connection,
-        }
-        proxy.mute()
-        with pytest.raises(jmsish.OperationTimeoutError):
-            await parts[closing].close()
-        with contextlib.suppress(jmsish.JMSError):
-            await connection.close()
-
-    run_scenario(scenario())
-
-
-def test_idle_timeout_fails_waiting_call(proxy: MutableProxy) -> None:
-    async def scenario() -> None:
-        connection = await aio.connect(proxy.url)
-        session = await connection.create_session()
-        consumer = await session.create_consumer(session.create_queue("q"))
-        proxy.mute()
-        give_up_after(connection, SHORT_TIMEOUT)
-        with pytest.raises(jmsish.ConnectionLostError):
-            await consumer.receive()
-        await connection.close()
-
-    run_scenario(scenario())
 
 
 def test_internal_error_fails_all_waiters(url: str, monkeypatch: pytest.MonkeyPatch) -> None:

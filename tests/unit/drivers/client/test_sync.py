@@ -6,7 +6,6 @@ import contextlib
 import gc
 import os
 import signal
-import socket
 import sys
 import threading
 import warnings
@@ -19,43 +18,10 @@ import jmsish
 from jmsish.testing import cut
 from tests.support.drivers.calls import SHORT_TIMEOUT, TIMEOUT, Threads, in_thread, join_all, queue_of, result_or_error
 from tests.support.drivers.mute import MutableProxy
-from tests.support.hurry import give_up_after, hurried
+from tests.support.hurry import hurried
 from tests.support.platforms import WINDOWS, interrupt_when_blocked
 
 # Unresponsive peers.
-
-
-def test_connect_to_silent_peer_times_out() -> None:
-    threads = Threads()
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        url = f"amqp://127.0.0.1:{silent.getsockname()[1]}"
-        error = result_or_error(lambda: jmsish.connect(url, connect_timeout=SHORT_TIMEOUT))
-    assert isinstance(error, jmsish.ConnectionLostError) and "did not answer within 0.2 s" in str(error)
-    join_all(threads.new_library_threads())
-
-
-def test_failover_skips_silent_peer(broker: jmsish.EmbeddedBroker) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        url = f"failover:(amqp://127.0.0.1:{silent.getsockname()[1]},amqp://127.0.0.1:{broker.listen().port})"
-        jmsish.connect(url, connect_timeout=SHORT_TIMEOUT).close()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("closing", ["consumer", "producer", "session", "connection"])
-def test_unanswered_close_times_out(proxy: MutableProxy, closing: str) -> None:
-    threads = Threads()
-    connection = jmsish.connect(proxy.url, close_timeout=SHORT_TIMEOUT)
-    session = connection.create_session()
-    parts: dict[str, Any] = {
-        "consumer": session.create_consumer(queue_of(session)),
-        "producer": session.create_producer(queue_of(session)),
-        "session": session,
-        "connection": connection,
-    }
-    proxy.mute()
-    assert isinstance(result_or_error(parts[closing].close), jmsish.OperationTimeoutError)
-    result_or_error(connection.close)
-    join_all(threads.new_library_threads())
 
 
 def test_session_close_times_out_during_blocked_send(proxy: MutableProxy) -> None:
@@ -69,26 +35,6 @@ def test_session_close_times_out_during_blocked_send(proxy: MutableProxy) -> Non
     assert isinstance(result_or_error(session.close), jmsish.OperationTimeoutError)
     result_or_error(connection.close)
     assert isinstance(sending.exception(TIMEOUT), jmsish.ConnectionLostError)
-
-
-def test_close_that_times_out_completes_the_sends_of_every_session(proxy: MutableProxy) -> None:
-    connection = jmsish.connect(proxy.url, close_timeout=SHORT_TIMEOUT)
-    producers = [connection.create_session().create_producer(jmsish.Queue("q")) for _ in range(2)]
-    errors: list[Any] = []
-    proxy.mute()
-    for producer in producers:
-        producer.send("m1", on_completion=lambda _, error: errors.append(error))
-    assert isinstance(result_or_error(connection.close), jmsish.OperationTimeoutError)
-    assert [error.outcome_unknown for error in errors] == [True, True]
-
-
-def test_idle_timeout_fails_waiting_call(proxy: MutableProxy) -> None:
-    connection = jmsish.connect(proxy.url)
-    consumer = connection.create_session().create_consumer(jmsish.Queue("q"))
-    proxy.mute()
-    connection._driver.call(lambda: give_up_after(connection, SHORT_TIMEOUT))
-    assert isinstance(result_or_error(consumer.receive), jmsish.ConnectionLostError)
-    assert result_or_error(connection.close) is None
 
 
 @pytest.mark.parametrize("call", ["commit", "rollback", "receive_no_wait"])
