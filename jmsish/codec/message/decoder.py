@@ -22,6 +22,7 @@ from jmsish.codec.message.sections import (
     bare_offset,
     check_properties,
     check_sections,
+    decode_annotations,
     message_annotations_at,
     offset_after,
     property_at,
@@ -182,7 +183,7 @@ class ReceivedMessage:
         while pos < self.bare:
             code, value_pos = section_at(self.payload, pos)
             if code == section:
-                return decode(self.payload, value_pos)[0] or {}
+                return decode_annotations(self.payload, value_pos)[0] or {}
             pos = skip(self.payload, value_pos)
         return {}
 

@@ -16,7 +16,7 @@ from struct import error as struct_error
 from sys import maxsize
 from typing import Any, Final, NamedTuple
 
-from jmsish.codec.decoder import DecodeError, decode
+from jmsish.codec.decoder import DecodeError, decode, decode_with_lenient_keys
 from jmsish.codec.encoder import (
     FALSE,
     NULL,
@@ -40,7 +40,7 @@ from jmsish.message.fields import (
     PROPERTY_COUNT,
     SECTION_CODES,
 )
-from jmsish.types import UByte, UInt
+from jmsish.types import Symbol, UByte, UInt
 
 HEADER = 0x70
 DELIVERY_ANNOTATIONS = 0x71
@@ -341,6 +341,21 @@ def encode_symbolic(name: str) -> bytes:
     return encode_symbol(name) if name.isascii() else encode_string(name)
 
 
+def decode_annotations(payload: bytes, pos: int) -> tuple[Any, int]:
+    """Decode the value of an annotations section.
+
+    RabbitMQ writes each key inside an AMQP 0-9-1 ``x-`` header as a symbol, even if it is not ASCII. Such a key is
+    accepted. Such a name of an annotation is not, because RabbitMQ would refuse a copy that has it as a string.
+    """
+    try:
+        return decode(payload, pos)
+    except DecodeError:
+        annotations, end = decode_with_lenient_keys(payload, pos)
+        if not isinstance(annotations, dict) or not all(isinstance(name, (Symbol, int)) for name in annotations):
+            raise
+        return annotations, end
+
+
 def message_annotations_at(payload: bytes, pos: int) -> tuple[dict[str, Any], int]:
     """Return the message annotations at ``pos``, if any, and the offset of the bare message.
 
@@ -351,7 +366,7 @@ def message_annotations_at(payload: bytes, pos: int) -> tuple[dict[str, Any], in
     code, value_pos = section_at(payload, pos)
     if code != MESSAGE_ANNOTATIONS:
         return {}, pos
-    annotations, end = decode(payload, value_pos)
+    annotations, end = decode_annotations(payload, value_pos)
     if annotations is None:
         return {}, end
     if not isinstance(annotations, dict):

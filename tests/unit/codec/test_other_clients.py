@@ -9,7 +9,7 @@ import pytest
 
 from jmsish import InvalidSelectorError, Queue, Selector, Topic
 from jmsish.codec.decoder import DecodeError
-from jmsish.codec.encoder import encode, encode_described
+from jmsish.codec.encoder import Encoded, encode, encode_described
 from jmsish.codec.message import (
     CORRELATION_ID,
     USER_ID,
@@ -21,6 +21,7 @@ from jmsish.codec.message import (
 )
 from jmsish.codec.message.sections import check_order
 from jmsish.codec.message.selectors import predicate
+from jmsish.codec.message.snapshot import encode_snapshot
 from jmsish.message import decode_message
 from jmsish.types import Byte, Decimal32, Long, Symbol, UInt, ULong
 
@@ -46,6 +47,34 @@ def selects(text, payload):
 
 BODY, FOOTER = section(0x77, "body"), section(0x78, {Symbol("x-crc"): 1})
 PROPERTIES = section(0x73, ["ID:1", b"alice"])
+
+
+def unchecked_symbol(data):
+    return Encoded(b"\xa3%c%b" % (len(data), data) if len(data) < 256 else b"\xb3" + encode(data)[1:])
+
+
+@pytest.mark.parametrize("key", ["größe", "ü" * 200, b"\xff"], ids=["text", "long text", "not UTF-8"])
+def test_non_ascii_symbol_is_read_as_a_key_inside_an_annotation(key):
+    symbol = unchecked_symbol(key.encode() if isinstance(key, str) else key)
+    message = read(section(0x72, {Symbol("x-context"): [{symbol: "XL", Symbol("plain"): 1}]}) + BODY)
+    for each in (message, read(forward(message)), read(encode_snapshot(message))):
+        (table,) = each.annotations["x-context"]
+        assert table == {key: "XL", "plain": 1}
+        assert list(map(type, table)) == [type(key), Symbol]
+
+
+@pytest.mark.parametrize(
+    "annotations",
+    [
+        {unchecked_symbol("x-größe".encode()): 1},
+        {unchecked_symbol(b"x-\xff"): 1},
+        {Symbol("x-size"): unchecked_symbol("größe".encode())},
+    ],
+    ids=["name", "name that is not UTF-8", "value"],
+)
+def test_non_ascii_symbol_is_refused_elsewhere_in_the_annotations(annotations):
+    with pytest.raises(DecodeError, match="not valid ascii"):
+        read(section(0x72, annotations) + BODY)
 
 
 def test_sections_are_read_in_any_order():
