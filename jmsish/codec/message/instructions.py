@@ -16,8 +16,9 @@ from jmsish.types import Array
 SCHEDULED_JOB_ID = "scheduledJobId"
 
 _NAMES = frozenset({
-    # RabbitMQ. The second line describes the message's stay in its previous queue.
-    "x-cc", "x-delay",
+    # RabbitMQ. It lets an x-basic- annotation stand in for a header, without checking its value. The second line
+    # describes the message's stay in its previous queue.
+    "x-basic-delivery-mode", "x-basic-expiration", "x-basic-priority", "x-cc", "x-delay",
     "x-acquired-count", "x-delivery-count", "x-opt-jmsish-alone", "x-opt-jmsish-returns", "x-stream-offset",
     # Artemis. It expands a compressed body for an AMQP consumer, but leaves the flag and the size.
     "_AMQ_DUPL_ID", "_AMQ_ROUTING_TYPE", "_AMQ_SCHED_DELIVERY", "x-opt-routing-type",

@@ -1,4 +1,4 @@
-"""Prepare a message for RabbitMQ's AMQP 0-9-1 consumers, and warn of a property that would disconnect them.
+"""Prepare a message for RabbitMQ's consumers, and warn of a property that would disconnect those of AMQP 0-9-1.
 
 RabbitMQ 4.2.5 has no conversion for a UUID or a character in a property, and closes the connection of a 0-9-1 consumer
 at each delivery. The value is sent nevertheless, because AMQP 1.0 consumers rely on its type.
@@ -15,7 +15,7 @@ from weakref import WeakSet
 from jmsish.client.connection import ClientConnection
 from jmsish.codec import DecodeError
 from jmsish.codec.message import ReceivedMessage
-from jmsish.codec.message.data_body import with_data_body
+from jmsish.codec.message.data_body import with_data_body, without_annotations
 from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES, offset_after
 from jmsish.types import Char
 
@@ -28,13 +28,27 @@ _warned: WeakSet[ClientConnection] = WeakSet()
 
 
 def convert_message(connection: ClientConnection, payload: bytes) -> bytes:
-    """Return the message with a body that 0-9-1 consumers can read."""
+    """Return the message with a body that 0-9-1 consumers can read, and without null annotations."""
     with suppress(DecodeError):  # An unreadable message is being moved as it is.
-        start = offset_after(payload, PROPERTIES)
+        message = ReceivedMessage(payload)
+        if None in message.prefix.annotations.values():
+            message = _without_null_annotations(message)
+            payload = message.payload
+        start = offset_after(payload, PROPERTIES, message.bare)
         end = offset_after(payload, APPLICATION_PROPERTIES, start)
         if _SUSPECT_BYTES.search(payload, start, end) and connection not in _warned:
-            _check_properties(connection, ReceivedMessage(payload))
+            _check_properties(connection, message)
     return with_data_body(payload)
+
+
+def _without_null_annotations(message: ReceivedMessage) -> ReceivedMessage:
+    """Remove the null annotations, which a copy inherits from the null ``x-`` headers of a 0-9-1 publisher.
+
+    RabbitMQ 4.2.5 accepts one from an AMQP 1.0 sender, and then disconnects each AMQP 1.0 consumer of the message.
+    """
+    names = {name for name, value in message.prefix.annotations.items() if value is None}
+    head = without_annotations(message.payload[: message.bare], names)
+    return ReceivedMessage(head + message.payload[message.bare :])
 
 
 def _check_properties(connection: ClientConnection, message: ReceivedMessage) -> None:

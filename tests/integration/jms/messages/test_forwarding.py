@@ -13,6 +13,7 @@ from tests.support.app import run_until, take
 from tests.support.jms.foreign import ForeignClient
 
 ANNOTATIONS = {"x-cc": ["audit"], "x-opt-delivery-delay": 0, "x-opt-delivery-repeat": 2, "x-delay": 5}
+ANNOTATIONS |= {"x-basic-delivery-mode": 1, "x-basic-expiration": "0", "x-basic-priority": 9}
 INSTRUCTIONS = {"AMQ_SCHEDULED_REPEAT": 2, "_AMQ_DUPL_ID": "7", "_AMQ_LARGE_COMPRESSED": True, "scheduledJobId": "ID:1"}
 DATA = {"CC": "boss@example.com", "colour": "red"}
 
