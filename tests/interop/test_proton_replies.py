@@ -7,6 +7,7 @@ import pytest
 
 import jmsish
 from tests.interop.support import TIMEOUT, on_brokers, slow, wait_until
+from tests.support.jms.telemetry import Recorder
 
 proton = pytest.importorskip("proton")
 utils = pytest.importorskip("proton.utils")
@@ -96,6 +97,15 @@ def test_session_replies(server, connection, queue):
         session.create_producer(reply_to).send("named")
         session.create_producer().send("anonymous", destination=reply_to)
         assert [text_of(replies.receive()) for _ in range(2)] == ["named", "anonymous"]
+
+
+def test_reply_queue_gets_no_metric_series_if_its_name_tells(server, queue):
+    recorder = Recorder()
+    with proton_request(server, queue), jmsish.connect(server.url, tracing=recorder.telemetry) as connection:
+        session = connection.create_session()
+        session.create_producer(session.create_consumer(queue).receive(TIMEOUT).jms_reply_to).send("pong")
+    (point,) = recorder.points("messaging.client.sent.messages")
+    assert ("messaging.destination.name" in point.attributes) == (server.profile == "artemis")
 
 
 def test_outbox_replies(server, queue, database, outbox):

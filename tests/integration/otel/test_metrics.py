@@ -34,6 +34,40 @@ async def test_messages_are_counted_by_destination(api: Api, recorder: Recorder)
     assert recorder.total("messaging.client.consumed.messages", messaging__operation__name="receive") == 1
 
 
+GENERATED = [
+    "amq.gen-JzTY20BRgKO-HjmUJj0wLg",
+    "/queues/amq.gen-JzTY20BRgKO-HjmUJj0wLg",
+    "amq.dyn-shop-replies-oqQk8C6uHOkzTQMPOThIWg",
+    "amq.rabbitmq.reply-to.g1h2AA5yZXBseUA2",
+    "temp-queue://ID:vm-40395-1799071475040-3:1:0",
+    "TempQueuee3141a0b-84bf-4186-9eb9-88bf0feb6871",
+    "amqp:/_topo/0/router/temp.az8qDdUJLW8uONd",
+    "jmsish.temporary.5f1c",
+]
+CHOSEN = ["amq.general", "shop.amq.gen-1", "TempQueueOrders", "temp.readings", "e3141a0b-84bf-4186-9eb9-88bf0feb6871"]
+
+
+def test_only_a_name_that_a_broker_generates_gets_no_series(recorder: Recorder) -> None:
+    with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
+        for name in GENERATED + CHOSEN:
+            recorder.telemetry.begin("send", "send", connection._core, Queue(name)).end()
+    for metric in ("messaging.client.sent.messages", "messaging.client.operation.duration"):
+        names = {point.attributes.get("messaging.destination.name") for point in recorder.points(metric)}
+        assert names == {None, *CHOSEN}
+    assert recorder.total("messaging.client.sent.messages", messaging__destination__temporary=True) == len(GENERATED)
+    assert [span.attributes["messaging.destination.name"] for span in recorder.spans("send")] == GENERATED
+
+
+async def test_temporary_queue_that_is_used_by_its_name_gets_no_series(api: Api, recorder: Recorder) -> None:
+    session = await (await connect_instrumented(api, recorder)).create_session()
+    queue = Queue((await session.create_temporary_queue()).name)
+    await session.create_consumer(queue)
+    await (await session.create_producer(queue)).send("reply")
+    for metric in ("messaging.client.sent.messages", "jmsish.client.prefetched.messages"):
+        (point,) = recorder.points(metric)
+        assert "messaging.destination.name" not in point.attributes
+
+
 async def test_duration_matches_the_span(api: Api, recorder: Recorder) -> None:
     session = await (await connect_instrumented(api, recorder)).create_session()
     await (await session.create_producer(ORDERS)).send("one")
