@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from ipaddress import IPv4Address
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Annotated, Any, Literal, NamedTuple, NewType
 from uuid import UUID
 
@@ -247,6 +247,67 @@ def test_a_value_that_would_change_is_refused(value, reason):
 
 
 # Values that only other readers get unchanged. A class is reported once, so each case creates its own.
+
+
+class Rate(Decimal, enum.Enum):
+    REDUCED = "0.07"
+
+
+class Folder(PurePosixPath, enum.Enum):
+    INBOX = "/inbox"
+
+
+class Holiday(date, enum.Enum):
+    NEW_YEAR = 2030, 1, 1
+
+
+class Term(timedelta, enum.Enum):
+    WEEK = 7
+
+
+@dataclass
+class Size:
+    width: int
+
+
+class Paper(Size, enum.Enum):
+    A4 = 210
+
+
+@dataclass
+class Decorated(enum.Enum):
+    ONE = 1
+
+
+class Key(enum.Enum):
+    FIRST = UUID(int=7)
+
+
+@pytest.mark.parametrize("member", [Rate.REDUCED, Folder.INBOX, Holiday.NEW_YEAR, Term.WEEK, Decorated.ONE, Key.FIRST])
+def test_an_enum_is_sent_by_its_value(member):
+    assert json_message([member, Login(member)]).text == json_message([member.value, Login(member.value)]).text
+
+
+def test_an_enum_of_dataclasses_is_sent_as_an_object():
+    assert json_message(Paper.A4).text == '{"width":210}'
+
+
+@pytest.mark.parametrize("member", [Rate.REDUCED, Holiday.NEW_YEAR, Term.WEEK, Key.FIRST])
+def test_an_enum_in_a_field_is_sent_by_its_value_also_as_a_key(member, caplog):
+    annotation, items = dict[type(member), type(member)], {member: member}
+    for value in (holder(annotation)(value=items), in_dataclass(annotation, items)):
+        read = json_message(value).json(dict[str, dict[type(member.value), type(member.value)]])
+        assert read == {"value": {member.value: member.value}}
+    assert not caplog.records
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [(Decimal, Rate.REDUCED), (dict[Decimal, int], {Rate.REDUCED: 1}), (PurePosixPath, Folder.INBOX)],
+)
+def test_an_enum_that_pydantic_writes_by_its_name_is_refused(annotation, value):
+    with pytest.raises(MessageFormatError, match="would arrive as its name"):
+        json_message(holder(annotation).model_construct(value=value))
 
 
 def without_init(annotation, **options):
