@@ -4,8 +4,11 @@ import pytest
 
 import jmsish
 from jmsish.client.commit import commit, rollback
+from jmsish.client.streamed_send import StreamedSend
 from jmsish.codec.states import ACCEPTED, RELEASED, AmqpError, Rejected, TransactionalState
 from tests.support.protocol.peer import Peer, message
+from tests.support.protocol.producer_peer import set_session_window
+from tests.support.transactions.calls import play
 
 FULL = Rejected(AmqpError("amqp:resource-limit-exceeded", "queue is full"))
 
@@ -53,6 +56,48 @@ def test_released_or_unanswered_send_rolls_back(outcome):
     with pytest.raises(jmsish.TransactionRolledBackError):
         peer.run(commit(session))
     assert peer.take_log() == ["transfer", "rollback", "declare"]
+
+
+@pytest.mark.parametrize("is_known_before", [False, True])
+def test_first_rejection_fails_the_commit_without_a_wait_for_other_sends(is_known_before):
+    peer = LenientPeer()
+    session, producer = send_one(peer, None)
+    assert producer.post(message(2), None) and producer.post(message(3), None)
+    peer.pump()
+
+    def reject():
+        broker_session = peer.coordinators[0].session
+        first, second, _ = broker_session.incoming.values()
+        broker_session.disposition(first, FULL, True)
+        broker_session.disposition(second, RELEASED, True)
+        peer.pump()
+
+    if is_known_before:
+        reject()
+    with pytest.raises(jmsish.TransactionRolledBackError, match="queue is full"):
+        play(peer, commit(session), *([] if is_known_before else [reject]))
+
+
+def test_confirmation_that_arrives_with_the_timeout_counts():
+    peer = LenientPeer()
+    session, _ = send_one(peer, ACCEPTED)
+    steps = peer.begin(commit(session))
+    peer.pump()
+    steps.throw(jmsish.OperationTimeoutError("the wait has just ended"))
+    assert peer.take_log() == ["transfer", "commit", "declare"]
+
+
+def test_aborted_stream_does_not_hold_up_the_commit():
+    peer = LenientPeer()
+    session, producer = send_one(peer, ACCEPTED)
+    stream = StreamedSend(producer, None)
+    peer.run(stream.begin())
+    set_session_window(peer, False)
+    assert not stream.put(message(2), last=True)
+    stream.abort()
+    set_session_window(peer, True)
+    play(peer, commit(session))
+    assert peer.take_log() == ["transfer", "commit", "declare"]
 
 
 def test_rejection_counts_after_the_producer_has_closed():

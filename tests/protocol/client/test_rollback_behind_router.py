@@ -114,8 +114,8 @@ def test_send_that_is_never_answered_lets_the_rollback_succeed_in_time(request_t
     steps = peer.begin(rollback(peer.transacted))
     peer.pump()
     peer.core.tick(seconds)
-    peer.run(steps)
     assert peer.take_endings() == ["rollback"]
+    peer.run(steps)
 
 
 def test_wait_leaves_time_within_the_deadline_of_its_call():
@@ -132,7 +132,7 @@ def test_wait_leaves_time_within_the_deadline_of_its_call():
 def test_commit_whose_send_is_never_answered_has_rolled_back_when_it_raises():
     peer = SlowPeer()
     peer.send()
-    with pytest.raises(TransactionRolledBackError):
+    with pytest.raises(TransactionRolledBackError, match="the router may still deliver"):
         peer.run(commit(peer.transacted))
     assert peer.take_endings() == ["rollback"]
 
@@ -149,6 +149,13 @@ def test_close_writes_an_earlier_rollback_whose_send_is_never_answered():
     peer = SlowPeer()
     peer.send()
     roll_back_nowait(peer.transacted)
+    peer.run(peer.transacted.close())
+    assert peer.take_endings() == ["rollback", "end"]
+
+
+def test_close_rolls_back_in_time_although_a_send_without_a_caller_is_never_answered():
+    peer = SlowPeer()
+    give_up_send(peer)
     peer.run(peer.transacted.close())
     assert peer.take_endings() == ["rollback", "end"]
 

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
-from jmsish.client.commit import commit, rollback
+from jmsish.client.commit import commit, roll_back_nowait, rollback
+from jmsish.client.consumer import ClientConsumer
 from jmsish.client.receive import receive
+from jmsish.client.streamed_send import StreamedSend
 from jmsish.codec.states import ACCEPTED, AmqpError, Modified, Rejected
-from jmsish.codec.termini import Source
+from jmsish.codec.termini import Source, Target
 from jmsish.engine.link import Link
 from jmsish.errors import (
     IllegalStateError,
@@ -21,6 +24,7 @@ from jmsish.errors import (
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.frames import write
 from tests.support.protocol.peer import Peer, message
+from tests.support.transactions.calls import play
 
 
 def received_two_of_five(peer: Peer, prefetch: int = 10) -> tuple:  # type: ignore[type-arg]
@@ -225,6 +229,53 @@ def test_session_close_rolls_back() -> None:
     assert peer.take_log() == ["drain", "rollback", "released 2-4", "end"]
 
 
+def test_session_close_releases_nothing_until_the_rollback_is_confirmed() -> None:
+    peer = Peer()
+    session, _ = received_two_of_five(peer)
+    peer.answer = None
+    peer.take_log()
+    while_waiting: list[str] = []
+    with pytest.raises(OperationTimeoutError):
+        play(peer, session.close(), lambda: while_waiting.extend(peer.take_log()), OperationTimeoutError)
+    assert while_waiting == ["drain", "rollback"]
+
+
+@pytest.mark.parametrize(
+    ("calls", "is_warned"), [("acknowledge", True), ("acknowledge commit", False), ("commit acknowledge", False)]
+)
+def test_close_warns_of_an_acknowledge_in_place_of_a_commit(calls: str, is_warned: bool, caplog: Any) -> None:
+    peer = Peer()
+    session, _ = received_two_of_five(peer)
+    for call in calls.split():
+        if call == "commit":
+            peer.run(commit(session))
+        else:
+            session.deliveries.acknowledge(None)
+    peer.run(session.close())
+    assert ("acknowledge() has no effect" in caplog.text) == is_warned
+
+
+@pytest.mark.parametrize("call", [commit, rollback])
+def test_temporary_queue_that_the_transaction_has_kept_is_gone_when_the_call_returns(call: Any) -> None:
+    peer = Peer()
+    session = peer.session()
+    peer.answer_attach = lambda link: link.attach(target=Target(address="replies"))
+    queue = peer.run(peer.core.temporary.create(topic=False))
+    peer.answer_attach = Link.attach
+    consumer = ClientConsumer(session, queue, prefetch=1)
+    peer.run(session.add_consumer(consumer))
+    peer.enqueue(1)
+    peer.receive(consumer, 1)
+    peer.run(consumer.close())
+    peer.run(peer.core.temporary.delete(queue))
+
+    def end_transaction() -> Any:
+        yield from call(session)
+        return peer.log.count("detach")
+
+    assert peer.run(end_transaction()) == 2, "the consumer's link and the queue's own"
+
+
 def test_session_close_discharges_an_empty_transaction() -> None:
     peer = Peer()
     session = peer.session()
@@ -309,12 +360,24 @@ def used_in_a_transaction(peer: Peer, how: str) -> Any:
     if how == "received":
         return received_two_of_five(peer)[0]
     session = peer.session()
-    assert peer.producer(session).post(message(9), None)
+    producer = peer.producer(session)
+    if how == "streamed":
+        stream = StreamedSend(producer, None)
+        peer.run(stream.begin())
+        stream.put(message(9), last=True)
+    else:
+        assert producer.post(message(9), None)
     peer.pump()
     return session
 
 
-@pytest.mark.parametrize("how", ["received", "sent"])
+def commit_new_work(peer: Peer, session: Any) -> None:
+    peer.answer = lambda fail: ACCEPTED
+    peer.run(peer.producer(session).send(message(10), None))
+    peer.run(commit(session))
+
+
+@pytest.mark.parametrize("how", ["received", "sent", "streamed"])
 def test_detach_during_the_transaction_fails_the_commit(how: str) -> None:
     """The broker drops work in flight on the detached link, so a commit could be partial."""
     peer = Peer()
@@ -341,7 +404,51 @@ def test_detach_during_the_commit_leaves_it_in_doubt(how: str) -> None:
     with pytest.raises(TransactionInDoubtError, match="only part") as caught:
         peer.run(commit(session))
     assert (caught.value.received, caught.value.sent) == ((2, 0) if how == "received" else (0, 1))
-    peer.answer = lambda fail: ACCEPTED
+    commit_new_work(peer, session)
+
+
+@pytest.mark.parametrize(
+    ("call", "detached", "frames", "error"),
+    [
+        (commit, "used", [ACCEPTED, "detach"], None),
+        (commit, "unused", ["detach", ACCEPTED], None),
+        (commit, "used", ["detach", Rejected(None)], TransactionRolledBackError),
+        (rollback, "used", ["detach", ACCEPTED], None),
+    ],
+)
+def test_no_other_detach_during_a_discharge_leaves_doubt(call: Any, detached: str, frames: Any, error: Any) -> None:
+    peer = Peer()
+    session = used_in_a_transaction(peer, "sent")
+    if detached == "unused":
+        peer.producer(session)
+    peer.answer = None
+
+    def answer() -> None:
+        link = last_link(peer)
+        (discharge,) = link.session.incoming.values()
+        for frame in frames:
+            if frame == "detach":
+                link.detach(closed=True, error=DETACH_FORCED)
+            else:
+                link.session.disposition(discharge, frame, True)
+
+    with pytest.raises(error) if error else nullcontext():
+        play(peer, call(session), answer)
+    commit_new_work(peer, session)
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback without a wait"])
+def test_detach_of_a_link_of_the_previous_transaction_does_not_affect_commit(ending: str) -> None:
+    peer = Peer()
+    session = used_in_a_transaction(peer, "sent")
+    earlier = last_link(peer)
+    if ending == "commit":
+        peer.run(commit(session))
+    else:
+        roll_back_nowait(session)
+    peer.run(peer.producer(session).send(message(10), None))
+    earlier.detach(closed=True, error=DETACH_FORCED)
+    peer.pump()
     peer.run(commit(session))
 
 
@@ -349,13 +456,27 @@ def test_detach_during_the_drain_does_not_prevent_the_rollback() -> None:
     peer = Peer()
     session, _ = received_two_of_five(peer)
     peer.answers_drains = False
-    steps = peer.begin(rollback(session))
-    last_link(peer).detach(closed=True, error=DETACH_FORCED)
-    peer.take_log()
+    peer.answer = None
+    link = last_link(peer)
+
+    def confirm_rollback() -> None:
+        (discharge,) = link.session.incoming.values()
+        link.session.disposition(discharge, ACCEPTED, True)
+
     with pytest.raises(JMSError, match="not wanted here"):
-        peer.run(steps)
+        play(peer, rollback(session), lambda: link.detach(closed=True, error=DETACH_FORCED), confirm_rollback)
     assert peer.take_log()[-2:] == ["rollback", "declare"]
     peer.run(commit(session))  # The next transaction is unaffected.
+
+
+@pytest.mark.parametrize(("properties", "can_commit"), [(None, True), ({"product": "ActiveMQ"}, False)])
+def test_consumer_that_the_client_detaches_fails_the_commit_only_on_classic(properties: Any, can_commit: bool) -> None:
+    peer = Peer(properties=properties, max_message_size=100)
+    session, _ = received_two_of_five(peer)
+    peer.messages.append(bytes(200))
+    peer.pump()
+    with nullcontext() if can_commit else pytest.raises(TransactionRolledBackError, match="max_message_size"):
+        peer.run(commit(session))
 
 
 def test_detach_of_an_unused_link_does_not_affect_commit() -> None:

@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 
 from jmsish.client.commit import commit, rollback
-from jmsish.codec.states import ACCEPTED, AmqpError, Rejected
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
 from jmsish.codec.termini import Coordinator, Source
 from jmsish.codec.transactions import Declare, Discharge, decode_control
 from jmsish.errors import (
     ConnectionLostError,
     JMSError,
     JMSSecurityError,
+    OperationTimeoutError,
     TransactionInDoubtError,
     TransactionRolledBackError,
     UnsupportedFeatureError,
@@ -29,6 +30,7 @@ from tests.support.transactions.brokers import (
     NoCoordinator,
     SilentCoordinator,
 )
+from tests.support.transactions.calls import play
 
 ROLLBACK = "amqp:transaction:rollback"
 
@@ -257,6 +259,14 @@ def test_rejected_commit_carries_the_broker_condition(condition: str, caplog: py
     assert record.levelno == logging.WARNING and "because" in record.getMessage()
 
 
+def test_released_commit_is_a_rollback() -> None:
+    peer = Peer()
+    session, _, _ = session_with_work(peer)
+    peer.answer = lambda fail: RELEASED
+    with pytest.raises(TransactionRolledBackError, match="(?i)released"):
+        peer.run(commit(session))
+
+
 def test_requested_rollback_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
     peer = Peer()
     session, _, _ = session_with_work(peer)
@@ -296,10 +306,7 @@ def test_control_link_loss_during_commit(
 def test_control_link_loss_during_rollback_succeeds() -> None:
     peer = SilentCoordinator()
     session, _, _ = session_with_work(peer)
-    steps = peer.begin(rollback(session))
-    peer.pump()
-    peer.coordinators[0].detach(closed=True, error=AmqpError(ROLLBACK, "gone"))
-    peer.run(steps)
+    play(peer, rollback(session), lambda: peer.coordinators[0].detach(closed=True, error=AmqpError(ROLLBACK, "gone")))
 
 
 def test_control_link_loss_with_work_fails_the_next_commit(caplog: pytest.LogCaptureFixture) -> None:
@@ -316,8 +323,8 @@ def test_control_link_loss_with_work_fails_the_next_commit(caplog: pytest.LogCap
 
 def test_control_link_loss_without_work_is_silent(caplog: pytest.LogCaptureFixture) -> None:
     peer = Peer()
-    session = peer.session()
-    producer = peer.producer(session)
+    session, _, producer = session_with_work(peer)
+    peer.run(commit(session))
     with caplog.at_level(logging.INFO, logger="jmsish.client"):
         peer.coordinators[0].detach(closed=True)
         peer.pump()
@@ -343,11 +350,8 @@ def test_commit_accepted_before_the_detach_succeeds() -> None:
 def test_connection_loss_during_discharge(is_commit: bool) -> None:
     peer = SilentCoordinator()
     session, _, _ = session_with_work(peer)
-    steps = peer.begin(commit(session) if is_commit else rollback(session))
-    peer.pump()
-    peer.core.receive_eof()
     with pytest.raises(TransactionInDoubtError if is_commit else ConnectionLostError):
-        peer.run(steps)
+        play(peer, commit(session) if is_commit else rollback(session), peer.core.receive_eof)
 
 
 def test_session_end_during_commit_is_in_doubt() -> None:
@@ -393,13 +397,22 @@ def test_rejected_declare_raises_from_the_next_send() -> None:
     peer.run(producer.send(message(10), None))
     peer.run(commit(session))
     assert peer.commands[-3:] == ["declare", "commit", "declare"]
+    assert len(peer.coordinators) == 1
 
 
-def test_rejected_rollback_still_succeeds() -> None:
+def test_late_declare_does_not_hide_the_success_of_a_commit() -> None:
+    peer = CoordinatorPeer()
+    session, _, _ = session_with_work(peer)
+    peer.declare_answer = None
+    play(peer, commit(session), OperationTimeoutError)
+
+
+@pytest.mark.parametrize("outcome", [Rejected(AmqpError("amqp:transaction:unknown-id", "which?")), MODIFIED_FAILED])
+def test_rejected_rollback_still_succeeds(outcome: Any) -> None:
     """A coordinator cannot refuse a rollback (4.3); an unknown transaction is already rolled back."""
     peer = Peer()
     session, _, producer = session_with_work(peer)
-    peer.answer = lambda fail: Rejected(AmqpError("amqp:transaction:unknown-id", "which?"))
+    peer.answer = lambda fail: outcome
     peer.run(rollback(session))
     peer.answer = lambda fail: ACCEPTED
     peer.run(producer.send(message(10), None))
