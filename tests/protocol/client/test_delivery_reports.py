@@ -2,7 +2,9 @@
 
 import pytest
 
-from jmsish import AcknowledgeMode, MessageFormatError
+from jmsish import AcknowledgeMode, MessageFormatError, Queue
+from jmsish.client.browser import ClientBrowser
+from jmsish.client.redelivery import with_delivery_count
 from jmsish.codec import encode, encode_described
 from jmsish.codec.states import RELEASED
 from jmsish.types import Long, Symbol, Timestamp
@@ -92,3 +94,36 @@ def test_unread_messages_that_are_taken_back_never_reach_the_application(settled
     assert dispositions(peer) == expected
     assert peer.receive(consumer, 1) == [message(3)]
     assert reports(peer) == []
+
+
+@pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT])
+def test_browser_judges_no_message_and_disturbs_no_consumer(caplog, mode):
+    peer = Peer(profile="activemq", max_redeliveries=0)
+    session = peer.session(mode)
+    peer.consumer(session)
+    peer.take_log()
+    browser = ClientBrowser(session, Queue("q"), prefetch=10)
+    peer.run(session.add_consumer(browser))
+    assert peer.take_writes() == "attach | credit 10"
+    shown = [with_delivery_count(message(1), 1), delayed(0, 60)]
+    expired = encode_described(0x73, encode([None] * 8 + [Timestamp(1)])) + message(2)
+    for payload in (expired, b"unreadable", *shown):
+        peer.links[1].send(payload)
+    peer.links[1].send(message(3), settled=True)
+    peer.pump()
+    assert [peer.run(browser.browse()).payload for _ in shown] == shown
+    assert dispositions(peer) == ["accepted 0-1", "accepted 2", "accepted 3"]
+    peer.run(browser.close())
+    peer.run(session.recover())
+    first, second = caplog.messages
+    assert first.startswith("a browser skipped 1 expired")
+    assert "cannot be read and was skipped" in second
+
+
+def test_recover_warns_if_it_comes_too_late_for_a_received_message(caplog):
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
+    peer.enqueue(1)
+    peer.receive(consumer, 1)
+    peer.run(consumer.session.recover())
+    assert "recover() cannot bring back" in caplog.text

@@ -76,10 +76,13 @@ def test_answered_drain_that_has_fetched_a_message_ends_in_the_same_way():
 
 
 def test_empty_drain_costs_no_further_frame():
-    peer, _, poll = begin_poll()
+    peer, consumer, poll = begin_poll(prefetch=2)
     peer.answers_drains = True
-    assert peer.run(poll) is None
-    assert peer.take_log() == ["drain", "credit 1"]
+    peer.messages.append(message(1))
+    peer.run(poll)
+    peer.take_log()
+    assert peer.run(receive(consumer, None, wait=False)) is None
+    assert peer.take_log() == ["drain", "credit 2"]
 
 
 def test_empty_drain_after_a_used_up_one_proves_nothing():

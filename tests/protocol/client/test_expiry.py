@@ -40,7 +40,7 @@ def bodies(peer: Peer, consumer: ClientConsumer, wait: bool = False) -> list[int
 
 
 @pytest.mark.parametrize("destination", [Queue("q"), Topic("t")])
-def test_expired_messages_are_returned_as_undeliverable_here(destination: Queue | Topic) -> None:
+def test_expired_messages_are_returned_as_undeliverable_here(destination: Queue | Topic, caplog) -> None:
     peer = Peer()
     session = peer.session(AcknowledgeMode.AUTO)
     consumer = ClientConsumer(session, destination, prefetch=10)
@@ -50,6 +50,7 @@ def test_expired_messages_are_returned_as_undeliverable_here(destination: Queue 
     states = [str(frame.fields["state"]) for frame in peer.frames if frame.name == "disposition"]
     undeliverable = [state for state in states if state.count("True") == 2]
     assert len(undeliverable) == 2 and len(states) == 4, "expected dispositions for 0-1, 2, 3 and 4"
+    assert caplog.messages[0].startswith("discarded 1 expired")
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 4])
@@ -109,6 +110,15 @@ def test_local_expiry_can_be_disabled(is_worker, expiration) -> None:
         HeldDeliveries(consumer, on_loss=lambda: None)
     peer.messages = expired(1, 1)
     assert peer.run(receive(consumer, None, wait=False)).context.jms_expiration == expiration
+
+
+@pytest.mark.parametrize("payload", [expiring(1, 5), encode_message(header=Header(ttl=5)) + message(1)])
+def test_worker_sees_when_a_message_will_expire(payload) -> None:
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT))
+    HeldDeliveries(consumer, on_loss=lambda: None)
+    peer.messages = [payload]
+    assert peer.run(receive(consumer, None, wait=False)).context.jms_expiration == NOW + 5
 
 
 def test_zero_prefetch_replaces_an_expired_message() -> None:

@@ -33,7 +33,18 @@ def test_unreadable_message_is_returned_and_reported(data: bytes) -> None:
     disposition = next(frame for frame in peer.frames if frame.name == "disposition")
     assert str(disposition.fields["state"]).count("True") == 2, "expected delivery-failed and undeliverable-here"
     ((function, (error,)),) = peer.core.calls
-    assert function == peer.core.notifier.exception_listener and "cannot be read" in str(error)
+    assert function == peer.core.notifier.exception_listener and "cannot be read and was returned" in str(error)
+    assert error.__cause__ is not None
+
+
+def test_unreadable_message_that_was_sent_settled_is_skipped_and_its_credit_replaced(caplog) -> None:
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO), prefetch=1)
+    peer.links[0].send(b"hello", settled=True)
+    peer.take_log()
+    assert consumer.receive_now() is None
+    assert peer.take_log() == ["credit 1"]
+    assert "cannot be read and was skipped" in caplog.text
 
 
 @pytest.mark.parametrize("data", [*UNREADABLE, LATIN_1_ID], ids=bytes.hex)

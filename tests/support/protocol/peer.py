@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from jmsish.client.commit import commit, rollback
 from jmsish.client.connection import ClientConnection
 from jmsish.client.consumer import ClientConsumer
@@ -19,7 +21,7 @@ from jmsish.client.vendors import VENDOR_TABLE
 from jmsish.codec.states import ACCEPTED, AmqpError, Declared, TransactionalState
 from jmsish.codec.termini import Coordinator
 from jmsish.codec.transactions import Declare, decode_control
-from jmsish.destination import Queue
+from jmsish.destination import Destination, Queue
 from jmsish.engine import events
 from jmsish.engine.connection import Engine
 from jmsish.engine.link import Link
@@ -49,6 +51,7 @@ class Peer:
         self.core = ClientConnection(local, ConnectionOptions(**options), lambda: 1_700_000_000.0, "peer", VENDOR_TABLE)
         self.core.client_id = client_id
         self.log: list[str] = []
+        self._writes: list[list[str]] = []
         self.frames: list[Frame] = []
         self.messages: list[bytes] = []
         self.links: list[Link] = []
@@ -109,19 +112,36 @@ class Peer:
             else:
                 result = future.result()
 
+    def interrupt(self, steps: Any, after: int = 0) -> None:
+        """Interrupt a procedure in a wait, after the broker has answered that many earlier ones."""
+        next(steps)
+        for _ in range(after):
+            self.pump()
+            next(steps)
+        with pytest.raises(KeyboardInterrupt):
+            steps.throw(KeyboardInterrupt())
+
     def take_log(self) -> list[str]:
         """Return summaries of the frames that the client sent since the last call."""
         self.pump()
         lines, self.log = self.log, []
+        self._writes = []
         return lines
+
+    def take_writes(self) -> str:
+        """Return the same as `take_log` in one line, with a bar wherever the broker has had its turn."""
+        self.pump()
+        line = " | ".join(", ".join(write) for write in self._writes if write)
+        self.take_log()
+        return line
 
     # --- Client actions
 
     def session(self, mode: AcknowledgeMode = AcknowledgeMode.TRANSACTED) -> ClientSession:
         return self.run(self.core.create_session(mode))  # type: ignore[no-any-return]
 
-    def consumer(self, session: ClientSession, prefetch: int = 10) -> ClientConsumer:
-        consumer = ClientConsumer(session, Queue("q"), prefetch=prefetch)
+    def consumer(self, session: ClientSession, prefetch: int = 10, source: Destination | None = None) -> ClientConsumer:
+        consumer = ClientConsumer(session, source or Queue("q"), prefetch=prefetch)
         self.run(session.add_consumer(consumer))
         return consumer
 
@@ -203,9 +223,10 @@ class Peer:
     # --- Recording
 
     def _record(self, data: bytes) -> None:
-        for frame in read(data):
-            self.frames.append(frame)
-            self.log.append(self._summarise(frame))
+        frames = read(data)
+        self.frames += frames
+        self._writes.append([self._summarise(frame) for frame in frames])
+        self.log += self._writes[-1]
 
     def _summarise(self, frame: Frame) -> str:
         fields = frame.fields

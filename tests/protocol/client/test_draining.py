@@ -1,0 +1,154 @@
+"""When a drain is complete: only once nothing is in flight, and without a needless request."""
+
+import pytest
+
+from jmsish import AcknowledgeMode, JMSError, OperationTimeoutError
+from jmsish.client.receive import receive
+from jmsish.codec.states import AmqpError
+from jmsish.engine.transfers import OutgoingStream
+from tests.support.protocol.peer import Peer, message
+
+TIMEOUT = OperationTimeoutError("the time for a repeat has come")
+FIRST_HALF = b"\x00Su\xb0\x00\x00\x07\xd0" + bytes(1000)
+
+
+def start(prefetch=1, **options):
+    """Return a peer that answers no drain by itself, and a consumer that has received m1."""
+    peer = Peer(**options)
+    consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT), prefetch)
+    peer.enqueue(1)
+    peer.receive(consumer, 1)
+    peer.answers_drains = False
+    peer.take_log()
+    return peer, consumer
+
+
+def send_half(peer):
+    stream = OutgoingStream(peer.links[0], state=None, settled=False, context=None)
+    stream.put(FIRST_HALF, last=False)
+    peer.pump()
+    return stream
+
+
+@pytest.mark.parametrize(
+    ("stream_threshold", "begins_first", "drains"),
+    [(None, True, "drain"), (100, True, ""), (100, False, "drain")],
+    ids=["buffered", "streamed", "streamed during the drain"],
+)
+def test_half_received_message_goes_back_with_the_others(stream_threshold, begins_first, drains):
+    peer, consumer = start(stream_threshold=stream_threshold)
+    stream = send_half(peer) if begins_first else None
+    recovering = consumer.session.recover()
+    wakeup, _ = next(recovering)
+    stream = stream or send_half(peer)
+    assert peer.take_writes() == drains
+    assert not wakeup.done()
+    stream.put(bytes(1000), last=True)
+    peer.answers_drains = True
+    peer.pump()
+    peer.run(recovering)
+    assert peer.take_writes() == "failed 0, released 1, credit 1"
+
+
+def test_discarded_body_gets_more_credit_only_if_it_stalls_after_the_response():
+    peer, consumer = start(prefetch=2, stream_threshold=100)
+    stream = send_half(peer)
+    recovering = peer.begin(consumer.session.recover())
+    recovering.throw(TIMEOUT)
+    assert peer.take_writes() == "drain"
+    peer.links[0].drained()
+    stream.put(bytes(500), last=False)
+    peer.pump()
+    recovering.throw(TIMEOUT)
+    assert peer.take_writes() == ""
+    recovering.throw(TIMEOUT)
+    recovering.throw(TIMEOUT)
+    assert peer.take_writes() == "credit 1"
+    peer.links[0].session.write_link_flow(peer.links[0])
+    assert peer.take_writes() == ""
+    stream.put(bytes(500), last=True)
+    peer.answers_drains = True
+    assert peer.take_writes() == "drain"
+    peer.run(recovering)
+    assert peer.take_writes() == "failed 0, released 1, credit 2"
+
+
+def test_discarded_body_that_has_used_the_last_credit_gets_no_more():
+    peer, consumer = start(stream_threshold=100)
+    send_half(peer)
+    recovering = peer.begin(consumer.session.recover())
+    recovering.throw(TIMEOUT)
+    assert peer.take_writes() == ""
+
+
+@pytest.mark.parametrize(("is_answered", "expected"), [(True, "credit 1"), (False, "")])
+def test_reader_of_a_body_gets_the_credit_that_a_response_in_its_middle_has_taken(is_answered, expected):
+    peer, consumer = start(prefetch=0, stream_threshold=100)
+    polling = peer.begin(receive(consumer, None, wait=False))
+    peer.take_log()
+    send_half(peer)
+    if is_answered:
+        peer.links[0].session.write_link_flow(peer.links[0])
+    peer.pump()
+    peer.run(polling)
+    assert peer.take_writes() == expected
+
+
+def test_rabbitmq_3_must_confirm_that_the_credit_is_withdrawn():
+    peer, consumer = start(prefetch=10, profile="rabbitmq-3")
+    recovering = consumer.session.recover()
+    wakeup, _ = next(recovering)
+    peer.links[0].send(message(2))
+    peer.core.receive(peer.engine.take_output())
+    assert not wakeup.done()
+    peer.run(recovering)
+    assert peer.take_writes() == "credit 0 | released 0-1, credit 10"
+
+
+def test_drain_that_ends_just_after_the_timeout_has_succeeded():
+    peer, consumer = start(request_timeout=0.1)
+    recovering = peer.begin(consumer.session.recover())
+    peer.pump()
+    peer.links[0].drained()
+    peer.pump()
+    with pytest.raises(StopIteration):
+        recovering.throw(TIMEOUT)
+
+
+def test_drain_that_fails_just_after_a_wait_has_ended_is_no_success():
+    peer, consumer = start()
+    recovering = peer.begin(consumer.session.recover())
+    peer.links[0].detach(closed=True, error=AmqpError("amqp:resource-deleted"))
+    peer.pump()
+    with pytest.raises(JMSError):
+        recovering.throw(TIMEOUT)
+
+
+def test_link_that_is_still_being_replaced_needs_no_drain():
+    peer, consumer = start(reattach_idle_links=True)
+    peer.answer_attach = lambda link: None
+    peer.links[0].detach(closed=True, error=AmqpError("amqp:link:detach-forced"))
+    peer.pump()
+    peer.run(consumer.session.recover())
+    assert "drain" not in peer.take_log()
+
+
+@pytest.mark.parametrize(
+    ("profile", "expected"),
+    [
+        ("unknown", "drain | credit 1"),
+        ("activemq", "drain | credit 1, drain | credit 1"),
+        ("artemis", "drain | credit 1, attach | detach | drain | credit 1"),
+    ],
+)
+def test_empty_poll_is_repeated_only_if_the_broker_may_have_answered_early(profile, expected):
+    peer, consumer = start(profile=profile)
+    peer.answers_drains = True
+    assert peer.run(receive(consumer, None, wait=False)) is None
+    peer.answers_drains = False
+    peer.messages.append(message(2))
+    peer.receive(consumer, 1)
+    peer.take_log()
+    peer.answers_drains = True
+    assert peer.run(receive(consumer, None, wait=False)) is None
+    assert peer.take_writes() == expected

@@ -1,0 +1,107 @@
+"""Each delivery gets one outcome, in the right order, and only on the connection that it came from."""
+
+import pytest
+
+from jmsish import AcknowledgeMode, Queue
+from jmsish.client.commit import commit
+from jmsish.client.dispatch import next_for_listener
+from jmsish.events import DeliveriesLost
+from tests.support.client.cutting import CuttingRig
+from tests.support.client.rig import decode, encode
+from tests.support.protocol.peer import Peer, message
+
+
+def start(mode, **options):
+    """Return a peer, a session and a consumer that has m1 and m2 in its buffer."""
+    peer = Peer(prefetch_bytes=None, **options)
+    session = peer.session(mode)
+    consumer = peer.consumer(session, prefetch=20)
+    peer.enqueue(2)
+    peer.take_log()
+    return peer, session, consumer
+
+
+@pytest.mark.parametrize(
+    ("mode", "call", "expected"),
+    [
+        (AcknowledgeMode.DUPS_OK, None, ""),
+        (AcknowledgeMode.DUPS_OK, "close", "accepted 0, detach"),
+        (AcknowledgeMode.AUTO, "recover", ""),
+    ],
+)
+def test_return_of_a_listener_settles_only_what_cannot_wait_and_is_still_due(mode, call, expected):
+    peer, session, consumer = start(mode)
+    consumer.set_listening(True)
+    assert next_for_listener(session)
+    if call:
+        peer.run(consumer.close() if call == "close" else session.recover())
+    peer.take_log()
+    session.deliveries.listener_returned()
+    assert peer.take_writes() == expected
+
+
+def test_acknowledge_has_no_effect_in_a_transaction_and_is_reported(caplog):
+    peer, session, consumer = start(AcknowledgeMode.TRANSACTED, profile="activemq")
+    session.deliveries.acknowledge(consumer.receive_now())
+    assert peer.take_writes() == ""
+    peer.run(session.close())
+    assert "acknowledge() has no effect" in caplog.text
+
+
+def test_message_that_was_sent_settled_is_no_part_of_a_transaction():
+    peer = Peer()
+    consumer = peer.consumer(peer.session())
+    peer.links[0].send(message(1), settled=True)
+    peer.receive(consumer, 1)
+    peer.run(commit(consumer.session))
+    assert "commit" not in peer.take_log()
+
+
+def test_broker_without_the_modified_outcome_gets_the_others_unchanged():
+    peer, session, consumer = start(AcknowledgeMode.CLIENT, profile="rabbitmq-3")
+    session.deliveries.acknowledge(consumer.receive_now())
+    assert peer.take_writes() == "accepted 0"
+
+
+def test_messages_go_back_in_order_when_their_ids_wrap_around():
+    peer = Peer()
+    consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT))
+    peer.links[0].session.next_delivery_id = 2**32 - 1
+    peer.enqueue(3)
+    peer.receive(consumer, 1)
+    peer.take_log()
+    peer.run(consumer.session.recover())
+    assert peer.take_writes() == f"drain | failed {2**32 - 1}, released 0-1, credit 10"
+
+
+def hold_first_of_two():
+    """Return a rig, and a consumer that has not acknowledged m1."""
+    rig = CuttingRig()
+    producer = rig.producer(rig.session())
+    for text in ("m1", "m2"):
+        rig.run(producer.send(encode(text), None))
+    consumer = rig.consumer(rig.session(AcknowledgeMode.CLIENT))
+    assert decode(consumer.receive_now()) == "m1"
+    return rig, consumer
+
+
+def test_lost_connection_reports_the_deliveries_that_it_took():
+    rig, _ = hold_first_of_two()
+    rig.cut()
+    rig.pump()
+    assert DeliveriesLost((Queue("q"),), prefetched=1, unacknowledged=1) in rig.events
+
+
+@pytest.mark.parametrize("is_back_online", [True, False])
+def test_recover_settles_nothing_of_a_connection_that_was_lost_in_its_drain(is_back_online):
+    rig, consumer = hold_first_of_two()
+    recovering = consumer.session.recover()
+    wakeup, _ = next(recovering)
+    rig.cut()
+    assert wakeup.done()
+    if is_back_online:
+        rig.pump()
+    rig.run(recovering)
+    assert decode(consumer.receive_now()) == "m1*2"
+    rig.run(consumer.close())
+    assert rig.broker.queue("q").acquired == 1
