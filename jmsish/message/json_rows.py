@@ -19,8 +19,8 @@ class PartialRow(NamedTuple):
     row: Any
     field: str
     """One of the fields that are not loaded."""
-    is_expired: bool
-    """Whether the whole row has expired. Otherwise the field is deferred, or the database has just generated it."""
+    is_empty: bool
+    """Whether no field is loaded, as after a commit."""
 
     @property
     def is_loaded(self) -> bool:
@@ -44,9 +44,10 @@ def find_partial_rows(value: Any) -> list[PartialRow]:
         seen[id(item)] = item
         pending += _list_children(item)
         if isinstance(item, row_class):
-            missing = [name for name in _list_sent_fields(item) if name not in item.__dict__]
-            if missing and (state := sys.modules["sqlalchemy"].inspect(item, raiseerr=False)) is not None:
-                rows.append(PartialRow(item, missing[0], state.expired))
+            fields = _list_sent_fields(item)
+            missing = [name for name in fields if name not in item.__dict__]
+            if missing and sys.modules["sqlalchemy"].inspect(item, raiseerr=False) is not None:
+                rows.append(PartialRow(item, missing[0], is_empty=missing == fields))
     return rows
 
 

@@ -136,8 +136,15 @@ def test_expired_row_is_refused_after_its_session(db, expired):
         send(expired)
 
 
-def test_expired_row_is_refused_although_one_field_was_assigned_since(expired):
+def test_field_that_was_assigned_since_the_commit_is_sent_with_a_warning(expired, caplog):
     expired.status = "shipped"
+    assert send(expired) == {"status": "shipped"}
+    assert "its field item is left out" in caplog.text
+
+
+def test_row_whose_columns_have_each_expired_is_refused(db, expired):
+    db.refresh(expired)
+    db.expire(expired, list(PAID))
     with pytest.raises(MessageFormatError, match="has expired"):
         send(expired)
 
