@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
+import jmsish
 from jmsish import aio
 from jmsish.client.producer import MAX_CACHED_LINKS
 from tests.generated.sweep.faults import UP, _name_of
@@ -107,3 +108,23 @@ async def test_browser_is_cancelled_and_can_start_again():
         async with node.outage():
             await assert_cancellable(asyncio.ensure_future(anext(messages)))
         assert [message.body async for message in browser] == ["first"]
+
+
+@simulated
+async def test_first_start_is_cancelled_and_can_be_repeated():
+    node = Node()
+    async with await aio.ConnectionFactory(node.failover_url).create_connection() as connection:
+        async with node.outage():
+            await assert_cancellable(asyncio.ensure_future(connection.start()))
+        await connection.start()
+
+
+@simulated
+async def test_cancelled_unsubscribe_keeps_the_subscription():
+    node = Node()
+    async with connect(node, None, client_id="shop") as connection:
+        session = await connection.create_session()
+        await (await session.create_durable_consumer(jmsish.Topic("prices"), "audit")).close()
+        async with node.outage():
+            await assert_cancellable(asyncio.ensure_future(session.unsubscribe("audit")))
+        await session.unsubscribe("audit")
