@@ -354,6 +354,16 @@ def test_connection_loss_during_discharge(is_commit: bool) -> None:
         play(peer, commit(session) if is_commit else rollback(session), peer.core.receive_eof)
 
 
+def test_connection_loss_just_after_the_drain_fails_the_rollback() -> None:
+    peer = Peer()
+    session, _, _ = session_with_work(peer)
+    steps = peer.begin(rollback(session))
+    peer.pump()
+    peer.core.receive_eof()
+    with pytest.raises(ConnectionLostError):
+        peer.run(steps)
+
+
 def test_session_end_during_commit_is_in_doubt() -> None:
     peer = SilentCoordinator()
     session, _, _ = session_with_work(peer)
