@@ -100,7 +100,9 @@ def test_unread_messages_that_are_taken_back_never_reach_the_application(settled
 def test_browser_judges_no_message_and_disturbs_no_consumer(caplog, mode):
     peer = Peer(profile="activemq", max_redeliveries=0)
     session = peer.session(mode)
-    peer.consumer(session)
+    for consumer in (peer.consumer(session), peer.consumer(session)):
+        consumer.set_listening(True)
+        consumer.set_listening(False)
     peer.take_log()
     browser = ClientBrowser(session, Queue("q"), prefetch=10)
     peer.run(session.add_consumer(browser))
@@ -108,8 +110,8 @@ def test_browser_judges_no_message_and_disturbs_no_consumer(caplog, mode):
     shown = [with_delivery_count(message(1), 1), delayed(0, 60)]
     expired = encode_described(0x73, encode([None] * 8 + [Timestamp(1)])) + message(2)
     for payload in (expired, b"unreadable", *shown):
-        peer.links[1].send(payload)
-    peer.links[1].send(message(3), settled=True)
+        peer.links[2].send(payload)
+    peer.links[2].send(message(3), settled=True)
     peer.pump()
     assert [peer.run(browser.browse()).payload for _ in shown] == shown
     assert dispositions(peer) == ["accepted 0-1", "accepted 2", "accepted 3"]
@@ -127,3 +129,18 @@ def test_recover_warns_if_it_comes_too_late_for_a_received_message(caplog):
     peer.receive(consumer, 1)
     peer.run(consumer.session.recover())
     assert "recover() cannot bring back" in caplog.text
+
+
+@pytest.mark.parametrize("limit", [None, 0])
+def test_failure_that_a_harness_has_injected_does_not_count_towards_the_limit(limit):
+    peer = Peer(max_redeliveries=limit)
+    peer.core.count_injected_failures = lambda delivery: 1
+    peer.messages = [with_delivery_count(message(1), 1)]
+    assert peer.receive(peer.consumer(peer.session()), 1)
+
+
+@pytest.mark.parametrize("validates", [True, False])
+def test_received_message_validates_property_names_as_its_connection_does(validates):
+    peer = Peer(validate_property_names=validates)
+    peer.enqueue(1)
+    assert peer.consumer(peer.session()).receive_now().context.validate_property_names is validates

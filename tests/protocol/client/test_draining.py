@@ -59,6 +59,7 @@ def test_discarded_body_gets_more_credit_only_if_it_stalls_after_the_response():
     peer.links[0].drained()
     stream.put(bytes(500), last=False)
     peer.pump()
+    peer.core.start()
     recovering.throw(TIMEOUT)
     assert peer.take_writes() == ""
     recovering.throw(TIMEOUT)
@@ -92,6 +93,25 @@ def test_reader_of_a_body_gets_the_credit_that_a_response_in_its_middle_has_take
     peer.pump()
     peer.run(polling)
     assert peer.take_writes() == expected
+
+
+def test_half_received_message_gets_no_credit_outside_a_drain():
+    peer, consumer = start(stream_threshold=100)
+    stream = send_half(peer)
+    consumer.receive_now()
+    peer.take_log()
+    stream.put(bytes(1000), last=True)
+    OutgoingStream(peer.links[0], state=None, settled=False, context=None).put(FIRST_HALF[:50], last=False)
+    assert peer.take_writes() == ""
+
+
+def test_classic_keeps_its_credit_while_a_message_is_half_received():
+    peer, consumer = start(prefetch=10, profile="activemq")
+    polling = peer.begin(receive(consumer, None, wait=False))
+    send_half(peer)
+    for _ in range(2):
+        polling.throw(TIMEOUT)
+        assert "credit 0" not in peer.take_log()
 
 
 def test_rabbitmq_3_must_confirm_that_the_credit_is_withdrawn():

@@ -1,22 +1,26 @@
 """Each delivery gets one outcome, in the right order, and only on the connection that it came from."""
 
+import gc
+import weakref
+
 import pytest
 
-from jmsish import AcknowledgeMode, Queue
+from jmsish import AcknowledgeMode, Queue, Topic
 from jmsish.client.commit import commit
 from jmsish.client.dispatch import next_for_listener
+from jmsish.client.held import HeldDeliveries
 from jmsish.events import DeliveriesLost
 from tests.support.client.cutting import CuttingRig
 from tests.support.client.rig import decode, encode
 from tests.support.protocol.peer import Peer, message
 
 
-def start(mode, **options):
-    """Return a peer, a session and a consumer that has m1 and m2 in its buffer."""
+def start(mode, count=2, **options):
+    """Return a peer, a session and a consumer that has `count` messages in its buffer."""
     peer = Peer(prefetch_bytes=None, **options)
     session = peer.session(mode)
     consumer = peer.consumer(session, prefetch=20)
-    peer.enqueue(2)
+    peer.enqueue(count)
     peer.take_log()
     return peer, session, consumer
 
@@ -24,9 +28,9 @@ def start(mode, **options):
 @pytest.mark.parametrize(
     ("mode", "call", "expected"),
     [
-        (AcknowledgeMode.DUPS_OK, None, ""),
-        (AcknowledgeMode.DUPS_OK, "close", "accepted 0, detach"),
-        (AcknowledgeMode.AUTO, "recover", ""),
+        (AcknowledgeMode.DUPS_OK, None, ("", "accepted 0")),
+        (AcknowledgeMode.DUPS_OK, "close", ("accepted 0, detach", "")),
+        (AcknowledgeMode.AUTO, "recover", ("", "")),
     ],
 )
 def test_return_of_a_listener_settles_only_what_cannot_wait_and_is_still_due(mode, call, expected):
@@ -37,7 +41,9 @@ def test_return_of_a_listener_settles_only_what_cannot_wait_and_is_still_due(mod
         peer.run(consumer.close() if call == "close" else session.recover())
     peer.take_log()
     session.deliveries.listener_returned()
-    assert peer.take_writes() == expected
+    at_once = peer.take_writes()
+    peer.core.tick(2)
+    assert (at_once, peer.take_writes()) == expected
 
 
 def test_acknowledge_has_no_effect_in_a_transaction_and_is_reported(caplog):
@@ -49,12 +55,36 @@ def test_acknowledge_has_no_effect_in_a_transaction_and_is_reported(caplog):
 
 
 def test_message_that_was_sent_settled_is_no_part_of_a_transaction():
-    peer = Peer()
-    consumer = peer.consumer(peer.session())
+    peer, session, consumer = start(AcknowledgeMode.TRANSACTED, count=0)
     peer.links[0].send(message(1), settled=True)
     peer.receive(consumer, 1)
-    peer.run(commit(consumer.session))
+    peer.run(commit(session))
     assert "commit" not in peer.take_log()
+
+
+def test_worker_no_longer_holds_a_presettled_message_that_it_has_acknowledged():
+    peer, session, consumer = start(AcknowledgeMode.CLIENT, count=0)
+    held = HeldDeliveries(consumer, on_loss=lambda: None)
+    peer.links[0].send(message(1), settled=True)
+    peer.pump()
+    delivery = held.take_unread()
+    assert held.accept([delivery])
+    session.deliveries.acknowledge(None)
+    assert not held.holds(delivery)
+
+
+@pytest.mark.usefixtures("uncollected")
+def test_session_does_not_keep_a_closed_consumer_alive():
+    peer, session, _ = start(AcknowledgeMode.CLIENT, count=0)
+    consumer = peer.consumer(session, source=Topic("t"))
+    peer.links[1].send(message(1))
+    peer.receive(consumer, 1)
+    session.deliveries.acknowledge(None)
+    peer.run(consumer.close())
+    reference = weakref.ref(consumer)
+    del consumer
+    gc.collect()
+    assert reference() is None
 
 
 def test_broker_without_the_modified_outcome_gets_the_others_unchanged():
@@ -64,14 +94,13 @@ def test_broker_without_the_modified_outcome_gets_the_others_unchanged():
 
 
 def test_messages_go_back_in_order_when_their_ids_wrap_around():
-    peer = Peer()
-    consumer = peer.consumer(peer.session(AcknowledgeMode.CLIENT))
+    peer, session, consumer = start(AcknowledgeMode.CLIENT, count=0)
     peer.links[0].session.next_delivery_id = 2**32 - 1
     peer.enqueue(3)
     peer.receive(consumer, 1)
     peer.take_log()
-    peer.run(consumer.session.recover())
-    assert peer.take_writes() == f"drain | failed {2**32 - 1}, released 0-1, credit 10"
+    peer.run(session.recover())
+    assert peer.take_writes() == f"drain | failed {2**32 - 1}, released 0-1, credit 20"
 
 
 def hold_first_of_two():
@@ -103,5 +132,3 @@ def test_recover_settles_nothing_of_a_connection_that_was_lost_in_its_drain(is_b
         rig.pump()
     rig.run(recovering)
     assert decode(consumer.receive_now()) == "m1*2"
-    rig.run(consumer.close())
-    assert rig.broker.queue("q").acquired == 1

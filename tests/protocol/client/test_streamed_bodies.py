@@ -6,6 +6,7 @@ import pytest
 
 from jmsish.client.commit import commit
 from jmsish.client.dispatch import next_for_listener
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.receive import receive
 from jmsish.destination import Queue, Topic
 from jmsish.engine.transfers import OutgoingStream
@@ -17,6 +18,7 @@ from jmsish.errors import (
     TransactionRolledBackError,
 )
 from jmsish.modes import AcknowledgeMode
+from jmsish.options import parse_url
 from tests.support.protocol.peer import SESSION_CALLS, Peer, message
 
 
@@ -100,9 +102,9 @@ def test_footer_is_not_part_of_the_body() -> None:
     assert peer.take_log()[-1] == "accepted 0"
 
 
-def start_body(link, settled=False):
+def start_body(link, settled=False, head=b""):
     stream = OutgoingStream(link, state=None, settled=settled, context=None)
-    stream.put(b"\x00Su\xb0\x00\x00\x07\xd0" + bytes(1000), last=False)
+    stream.put(head + b"\x00Su\xb0\x00\x00\x07\xd0" + bytes(1000), last=False)
     return stream
 
 
@@ -133,9 +135,12 @@ def settlements(peer):
 )
 def test_operation_waits_for_the_last_frame(mode, operation, expected):
     peer, session, stream = receive_half(mode)
-    steps = peer.begin(SESSION_CALLS[operation](session))
+    steps = SESSION_CALLS[operation](session)
+    wakeup, _ = next(steps)
     assert settlements(peer) == []
+    assert not wakeup.done()
     stream.put(bytes(1000), last=True)
+    peer.pump()
     peer.run(steps)
     assert settlements(peer) == expected
 
@@ -179,6 +184,32 @@ def test_commit_rolls_back_if_the_link_ends_mid_body():
     with pytest.raises(TransactionRolledBackError):
         peer.run(steps)
     assert settlements(peer) == ["rollback"]
+
+
+def test_commit_rolls_back_if_the_client_ends_the_link_of_an_oversized_body():
+    peer, session, stream = receive_half(AcknowledgeMode.TRANSACTED, max_message_size=1500)
+    stream.put(bytes(1000), last=True)
+    peer.pump()
+    with pytest.raises(TransactionRolledBackError, match="still arriving"):
+        peer.run(commit(session))
+
+
+def test_reconnect_ends_the_wait_for_the_last_frame():
+    peer, session, _ = receive_half(AcknowledgeMode.TRANSACTED)
+    peer.core.failover = FailoverPolicy(parse_url("failover:(amqp://a)"))
+    committing = commit(session)
+    wakeup, _ = next(committing)
+    peer.core.receive_eof()
+    assert wakeup.done()
+
+
+def test_unreadable_streamed_message_is_never_delivered_without_its_body():
+    peer = Peer(stream_threshold=100)
+    consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
+    consumer.include_unreadable = True
+    start_body(peer.links[0], head=b"\x00St\xc1\x03\x02\x43\x43")  # A property's name is a number.
+    peer.pump()
+    assert consumer.receive_now() is None
 
 
 def test_commit_rolls_back_if_the_last_frame_is_late():

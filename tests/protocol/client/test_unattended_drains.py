@@ -5,10 +5,12 @@ import pytest
 from jmsish import AcknowledgeMode, Queue, Topic
 from jmsish.client.browser import ClientBrowser
 from jmsish.client.commit import commit, roll_back_nowait, rollback
+from jmsish.client.failover import FailoverPolicy
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.receive import receive
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.errors import JMSError, OperationTimeoutError, TransactionRolledBackError
+from jmsish.options import parse_url
 from tests.support.protocol.peer import SESSION_CALLS, Peer, message
 
 AUTO, CLIENT, TRANSACTED = AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.TRANSACTED
@@ -155,19 +157,22 @@ def test_interrupted_requeue_returns_late_arrivals_before_it_grants_credit(mode,
 
 
 @pytest.mark.parametrize(
-    ("mode", "options", "expected"),
+    ("mode", "source", "at_once", "after_the_drain"),
     [
-        (AUTO, {}, "drain, released 1 | released 2, detach"),
+        (AUTO, None, "drain, released 1", "released 2, detach"),
         # The link would keep a subscription in use, so it stays only for the received message.
-        (AUTO, {"source": Topic("t")}, "drain, released 1, detach"),
-        (CLIENT, {"source": Topic("t")}, "drain, released 1 | released 2"),
-        (TRANSACTED, {"source": Topic("t")}, "drain | released 1-2"),
+        (AUTO, Topic("t"), "drain, released 1, detach", ""),
+        (CLIENT, Topic("t"), "drain, released 1", "released 2"),
+        (TRANSACTED, Topic("t"), "drain", "released 1-2"),
     ],
 )
-def test_interrupted_close_keeps_the_link_only_while_it_is_needed(mode, options, expected):
-    peer, consumer = start(mode, **options)
+def test_interrupted_close_keeps_the_link_only_while_it_is_needed(mode, source, at_once, after_the_drain):
+    peer, consumer = start(mode, source)
+    peer.answers_drains = False
     peer.interrupt(consumer.close())
-    assert peer.take_writes() == expected
+    assert peer.take_writes() == at_once
+    peer.answers_drains = True
+    assert peer.take_writes() == after_the_drain
 
 
 @pytest.mark.parametrize(
@@ -280,3 +285,35 @@ def test_message_from_after_a_lost_transaction_goes_back_at_once_with_the_unread
     peer.take_log()
     roll_back_nowait(consumer.session)
     assert peer.take_writes() == "drain, failed 1, released 2 | credit 10"
+
+
+def test_close_does_not_wait_for_the_response_to_an_earlier_commit():
+    peer, consumer = start(TRANSACTED)
+    peer.answer = None
+    peer.interrupt(commit(consumer.session))
+    peer.run(consumer.close())
+    assert "released 1-2" in peer.take_log()
+
+
+def test_search_for_stranded_messages_that_times_out_pauses_only_its_own_queue():
+    peer, first = start(TRANSACTED, profile="artemis", stream_threshold=100)
+    second = peer.consumer(first.session, prefetch=1, source=Queue("r"))
+    peer.links[1].send(message(4))
+    peer.receive(second, 1)
+    peer.links[1].send(message(5))
+    peer.take_log()
+    rolling_back = peer.begin(rollback(first.session))
+    peer.pump()
+    peer.answers_drains = False
+    peer.run(rolling_back)
+    assert [line for line in peer.take_log() if line.startswith("credit")] == ["credit 1"]
+    peer.answers_drains = True
+    assert peer.take_log()[-1] == "credit 10"
+
+
+def test_reconnect_ends_the_drain():
+    peer, consumer = start(CLIENT, profile="artemis")
+    peer.core.failover = FailoverPolicy(parse_url("failover:(amqp://a)"))
+    peer.interrupt(consumer.session.recover())
+    peer.core.receive_eof()
+    assert consumer.find_pause() is None
