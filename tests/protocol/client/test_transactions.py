@@ -407,6 +407,16 @@ def test_detach_during_the_commit_leaves_it_in_doubt(how: str) -> None:
     commit_new_work(peer, session)
 
 
+def test_detach_during_an_unanswered_commit_does_not_fail_the_next_one() -> None:
+    peer = Peer()
+    session = used_in_a_transaction(peer, "sent")
+    peer.answer = None
+    link = last_link(peer)
+    with pytest.raises(TransactionInDoubtError):
+        play(peer, commit(session), lambda: link.detach(closed=True, error=DETACH_FORCED), OperationTimeoutError)
+    commit_new_work(peer, session)
+
+
 @pytest.mark.parametrize(
     ("call", "detached", "frames", "error"),
     [
