@@ -148,6 +148,9 @@ class Reporter:
     def on_waiting_for_oversized_message(self) -> None:
         self.problem = f"cannot consume from {self._source}: it has a message of more than max_message_size"
 
+    def on_waiting_while_flapping(self) -> None:
+        self.problem = self.problem or f"cannot consume from {self._source}: the connection keeps being lost"
+
     def on_suspect(self) -> None:
         if self._source not in self._troubles.isolated:
             self._troubles.isolated.add(self._source)

@@ -49,7 +49,7 @@ def quorum():
 def reconnect_at_once(monkeypatch):
     for api in ("sync", "aio"):
         monkeypatch.setattr(f"jmsish.{api}.worker.unit._MIN_RECOVERY_DELAY", 0.005)
-        monkeypatch.setattr(f"jmsish.{api}.worker.unit.MIN_UPTIME_SECONDS", 0)
+    monkeypatch.setattr("jmsish.app.flapping.MIN_UPTIME_SECONDS", 0)
 
 
 class TestWithTransactions(BlameScenarios):

@@ -16,8 +16,7 @@ from tests.support.scenarios.blame_scenarios import BlameScenarios
 @pytest.fixture(autouse=True)
 def reconnect_without_backing_off(monkeypatch):
     """A series of cuts would otherwise take up to five seconds for each."""
-    for api in ("sync", "aio"):
-        monkeypatch.setattr(f"jmsish.{api}.worker.unit.MIN_UPTIME_SECONDS", 0)
+    monkeypatch.setattr("jmsish.app.flapping.MIN_UPTIME_SECONDS", 0)
 
 
 @on_brokers("artemis")
