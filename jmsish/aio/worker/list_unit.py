@@ -31,6 +31,9 @@ class ListUnit(Unit):
             plan = self._begin_list()
             self._add(plan, job)
             await self._fill(plan)
+            # Have the whole next list arrive during the call, unless a redelivery limits the read-ahead.
+            if plan.redelivery is None and not self._is_stopping():
+                self._receiver.fill_prefetch()
             await self._handle_parts(plan)
             if not self._is_stopping():
                 await self._handle_retries(plan.retries)

@@ -32,6 +32,9 @@ class ListUnit(Unit):
             plan = self._begin_list()
             self._add(plan, job)
             self._fill(plan)
+            # Have the whole next list arrive during the call, unless a redelivery limits the read-ahead.
+            if plan.redelivery is None and not self._is_stopping():
+                self._receiver.fill_prefetch()
             self._handle_parts(plan)
             if not self._is_stopping():
                 self._handle_retries(plan.retries)

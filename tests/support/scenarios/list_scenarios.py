@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import jmsish
+from jmsish.engine.link import Link
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.scenarios.shared_commit_scenarios import begin_stop, numbers
 from tests.support.worker_time import WorkerTime
@@ -82,6 +83,27 @@ class ListScenarios:
         run_until(worker, processed=len(bodies))
         assert ([len(call) for call in calls], sum(calls, [])) == ([size, size, size, 2], bodies)
         take(site.url, site.source, 0)
+
+    def test_full_list_has_asked_for_all_of_the_next_before_its_call(self, site, app, monkeypatch):
+        """A list that had to ask for the rest, with a drain, would wait one more round trip."""
+        is_drain, flow = [], Link.flow
+
+        def record(link, credit, drain=False, **options):
+            is_drain.append(drain)
+            flow(link, credit, drain=drain, **options)
+
+        def wait_for_the_next(bodies, context):
+            (unit,) = worker._supervisor.units
+            if len(calls) in (6, 7):  # On RabbitMQ, the prefetch grows with the first acknowledgements.
+                wait_for(lambda: len(unit._receiver._core.buffer) == 20)
+            drains.append(sum(is_drain))
+
+        worker, drains = app.Worker(site.url), []
+        calls = collect(site, worker, wait_for_the_next, list_size=20)
+        send_backlog(site, numbers(160))
+        monkeypatch.setattr(Link, "flow", record)
+        run_until(worker, processed=160)
+        assert drains[5:] == [drains[5]] * 3
 
     def test_failed_list_is_halved_in_order_and_only_the_guilty_uses_attempts(self, site, app):
         worker, attempts = app.Worker(site.url), []
