@@ -27,7 +27,7 @@ restricted = pytest.mark.xdist_group("artemis-routes")
 
 
 class RestrictedArtemis(Artemis):
-    """Artemis with an acceptor's prefix, a dead-letter queue of its own for each of `own.#`, and three more users.
+    """Artemis with an acceptor's prefixes, a dead-letter queue of its own for each of `own.#`, and three more users.
 
     `creator` may do everything but manage, `plain` may only consume and send, and `single` may have only one session.
     """
@@ -45,7 +45,7 @@ class RestrictedArtemis(Artemis):
             config = config.replace(f'"{permission}" roles="amq,', f'"{permission}" roles="plain,amq,')
         limit = '<resource-limit-setting match="single"><max-connections>1</max-connections></resource-limit-setting>'
         config = config.replace("</core>", f"<resource-limit-settings>{limit}</resource-limit-settings></core>")
-        config = config.replace("protocols=", "anycastPrefix=jms.queue.;protocols=")
+        config = config.replace("protocols=", "anycastPrefix=jms.queue.,anycast://,q_;protocols=")
         own = "<auto-create-dead-letter-resources>true</auto-create-dead-letter-resources>"
         setting = f'<address-setting match="own.#">{own}</address-setting>'
         (etc / "broker.xml").write_text(config.replace("</address-settings>", f"{setting}</address-settings>"))
@@ -289,6 +289,18 @@ class TestRetriesWithoutManagement:
         send_as_a_bridge(restricted_url, name)
         assert run_listener(url + option, prefix + name) == REQUEUED
 
+    @pytest.mark.parametrize(("option", "prefix"), [("?jms.queuePrefix=anycast://", ""), ("", "q_")])
+    @pytest.mark.parametrize(("address", "calls"), [("eu.N", REQUEUED), ("N", HELD)])
+    def test_any_prefix_leaves_the_verdict_to_the_queue(
+        self, restricted_url, url, name, option, prefix, address, calls
+    ):
+        address = address.replace("N", name)
+        create_queue(restricted_url, f"eu.{name}", address)
+        fill(restricted_url, f"eu.{name}", [])
+        send_without_address(restricted_url, address)
+        create_queue(restricted_url, name, name)  # The end of a name is no evidence, although a queue has that name.
+        assert run_listener(url + option, f"{prefix}eu.{name}") == calls
+
     @pytest.mark.parametrize("send", [send_with_jms, send_without_address])
     def test_queue_with_another_address_is_held(self, restricted_url, url, name, send, caplog):
         create_queue(restricted_url, name, f"{name}.in")
@@ -326,3 +338,31 @@ class TestRetriesWithoutASecondSession:
         (warning,) = list_warnings(caplog)
         assert f"listen to 'ADDRESS::{name}'" in warning
         assert "send-to-dla-on-no-route" in warning
+
+
+class RenamedManagement(Artemis):
+    def configure(self):
+        super().configure()
+        path = self.folder / "instance/etc/broker.xml"
+        config = path.read_text().replace(
+            'security-setting match="activemq.management', 'security-setting match="other'
+        )
+        path.write_text(config.replace("</core>", "<management-address>other</management-address></core>"))
+
+
+@pytest.mark.slow
+def test_renamed_management_address_holds_up_no_stop_and_loses_no_letter(tmp_path):
+    def create_worker(request_timeout):
+        worker = jmsish.Worker(server.url, request_timeout=request_timeout)
+        for queue in "abc":
+            worker.listener(queue, max_attempts=1, dead_letter="dead")(fail)
+        return worker
+
+    with RenamedManagement(tmp_path) as server:
+        for queue in "abc":
+            fill(server.url, queue, [queue])
+        with create_worker(request_timeout=None) as worker:
+            assert len(drain_queue(server.url, "activemq.management", 1)) == 1
+            worker.stop(timeout=TIMEOUT)
+        with create_worker(request_timeout=5):
+            assert sorted(drain_queue(server.url, "dead", 3)) == list("abc")
