@@ -13,6 +13,7 @@ from jmsish.aio.concurrency import Event, Lock, Task
 from jmsish.aio.pool import ManagedConnection
 from jmsish.aio.worker.client import Client, close_without_waiting, has_output, may_use_broker
 from jmsish.aio.worker.list_unit import ListUnit
+from jmsish.aio.worker.questions import RouteQuestions
 from jmsish.aio.worker.sender import NonTransactedSender
 from jmsish.aio.worker.subscriber import Subscriber, TooFewSessions
 from jmsish.aio.worker.subscription import warn_of_stranded_retries
@@ -53,6 +54,7 @@ class UnitSupervisor:
         self.timeout = settings.timeout
         self.isolation = Isolation(settings.timeout)
         self.preparation_lock = Lock()
+        self.questions = RouteQuestions(settings, self.stopping)
         self.units: list[Unit] = []
         self._tasks: list[Task] = []
         self._have_started = Event()

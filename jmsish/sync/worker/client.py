@@ -20,7 +20,7 @@ from jmsish.client.vendors.rabbitmq.declare import Declarer
 from jmsish.client.vendors.rabbitmq.provisioner import declare, declarer_of
 from jmsish.codec.message.forwarding import EncodedMessage
 from jmsish.destination import Destination
-from jmsish.errors import JMSError
+from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.modes import DeliveryMode
 from jmsish.sync.connection import Connection, _connect
 from jmsish.sync.consumer import MessageConsumer
@@ -66,12 +66,11 @@ class Client:
         """Make a request to declare or find queues, if the ``declare`` option applies. Otherwise return None."""
         return self.run(declare(self.core, request))
 
-    def run_apart(self, settings: ConnectionSettings, request: Callable[[ClientConnection], Procedure[_T]]) -> _T:
-        """Run a request on a further connection, because Artemis closes one that exceeds its user's session limit."""
+    def connect_apart(self, settings: ConnectionSettings) -> Connection:
+        """Open a further connection for a request, because Artemis closes one that exceeds its user's session limit."""
         broker = settings.target if self.core.failover is None else self.core.failover.current
         target = replace(broker, client_id=None, options=self.options)
-        with _connect(target, settings.keywords.get("ssl_context"), start=True) as connection:
-            return connection._driver.run(request(connection._core))
+        return _connect(target, settings.keywords.get("ssl_context"), start=True)
 
     def abandon_send(self, outcome: Future[Any]) -> None:
         self.connection._driver.call(self.core.abandon_send, outcome)
@@ -81,6 +80,22 @@ class Client:
         session = self.connection.create_session()
         remove_guard(session)
         return session
+
+
+def run_with_wait(
+    connection: Connection,
+    request: Callable[[ClientConnection], Procedure[_T]],
+    wait: Callable[[Future[Any], float | None], Any],
+) -> _T:
+    """Run a request, and have ``wait`` get each response, from its future and its deadline."""
+    return connection._driver.run(request(connection._core), wait=wait)
+
+
+def wait_until_done(connection: Connection, future: Future[Any], seconds: float) -> bool:
+    """Wait up to ``seconds`` for a response, and return whether it has come."""
+    with suppress(OperationTimeoutError):
+        connection._driver.wait(future, connection._driver.time() + seconds)
+    return future.done()
 
 
 def remove_guard(session: Session) -> None:

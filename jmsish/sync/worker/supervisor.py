@@ -19,6 +19,7 @@ from jmsish.sync.concurrency import Event, Lock, Task
 from jmsish.sync.pool import ManagedConnection
 from jmsish.sync.worker.client import Client, close_without_waiting, has_output, may_use_broker
 from jmsish.sync.worker.list_unit import ListUnit
+from jmsish.sync.worker.questions import RouteQuestions
 from jmsish.sync.worker.sender import NonTransactedSender
 from jmsish.sync.worker.subscriber import Subscriber, TooFewSessions
 from jmsish.sync.worker.subscription import warn_of_stranded_retries
@@ -54,6 +55,7 @@ class UnitSupervisor:
         self.timeout = settings.timeout
         self.isolation = Isolation(settings.timeout)
         self.preparation_lock = Lock()
+        self.questions = RouteQuestions(settings, self.stopping)
         self.units: list[Unit] = []
         self._tasks: list[Task] = []
         self._have_started = Event()
