@@ -36,14 +36,20 @@ async def worker(connection: jmsish.aio.Connection, run: str, done: asyncio.Sema
         jobs = await session.create_consumer(f"{run}.jobs", prefetch=0)
         results = await session.create_producer(f"{run}.results")
         dead_letters = await session.create_producer(f"{run}.dead")
-        async for message in jobs:
+        while True:
+            message = None
             try:
                 async with session.transaction():
+                    message = await jobs.receive()
+                    if message is None:  # the consumer has been closed
+                        return
                     if message.delivery_count > MAX_ATTEMPTS:
                         await dead_letters.send(message, message_id=message.jms_message_id)
                     else:
                         await results.send(await resize(message.body, message.delivery_count))
             except Exception as error:
+                if message is None:  # the receive has failed, and would fail again
+                    raise
                 print(f"  failed: {error!r}")
             else:
                 done.release()

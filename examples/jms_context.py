@@ -33,9 +33,13 @@ def cook(context: JMSContext, kitchen: Queue, counter: Queue) -> None:
     """Receive each order and send its dish in one transaction. Dead-letter an order that keeps failing."""
     dishes = context.create_consumer(kitchen, "table = 7")
     chef = context.create_producer()
-    while (message := dishes.receive(timeout=1)) is not None:
+    while True:
+        message = None
         try:
             with context.transaction():
+                message = dishes.receive(timeout=1)
+                if message is None:
+                    return
                 if message.delivery_count > MAX_ATTEMPTS:
                     chef.send(Queue(f"{kitchen.name}.dead"), message)
                 else:
@@ -43,6 +47,8 @@ def cook(context: JMSContext, kitchen: Queue, counter: Queue) -> None:
                     if message.body == "steak" and not message.jms_redelivered:
                         raise CookingError("steak")
         except Exception as error:
+            if message is None:  # the receive has failed, and would fail again
+                raise
             print(f"  failed: {error!r}")
 
 

@@ -35,12 +35,14 @@ def receive_file(url: str, queue: str, folder: Path) -> Path:
     with jmsish.connect(url, stream_threshold=STREAM_THRESHOLD, prefetch=1) as connection:
         session = connection.create_session(transacted=True)
         consumer = session.create_consumer(queue)
-        while (message := consumer.receive(timeout=10)) is not None:
+        while True:
             with session.transaction():
+                message = consumer.receive(timeout=10)
+                if message is None:
+                    raise TimeoutError("no file arrived")
                 if isinstance(message, jmsish.BytesMessage):
                     return save(message, folder)
                 session.create_producer(f"{queue}.dead").send(message, message_id=message.jms_message_id)
-    raise TimeoutError("no file arrived")
 
 
 def save(message: jmsish.BytesMessage, folder: Path) -> Path:

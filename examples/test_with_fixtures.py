@@ -18,10 +18,10 @@ class Dispatcher:
         self.warehouse = session.create_producer(session.create_queue("warehouse"))
 
     def dispatch_one(self) -> None:
-        order = self.orders.receive(timeout=1)
-        if order is None:
-            return
         with self.session.transaction():
+            order = self.orders.receive(timeout=1)
+            if order is None:
+                return
             self.warehouse.send(f"pick {order.body}")
             if "fragile" in order.body:
                 raise RuntimeError("no packer is free")
