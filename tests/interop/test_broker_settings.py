@@ -1,6 +1,7 @@
 """Brokers with their default settings: what does not work, and the setting that `jmsish doctor` names for it."""
 
 import json
+import os
 import subprocess
 import time
 
@@ -12,7 +13,8 @@ from jmsish.cli.main import main
 from jmsish.testing import cut
 from tests.interop import fetch
 from tests.interop.brokers import Artemis
-from tests.interop.support import PEERS, TIMEOUT, drain_queue, fill, not_with, on_brokers, wait_until
+from tests.interop.brokers.dispatch import Dispatch
+from tests.interop.support import PEERS, TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, wait_until
 
 
 @pytest.fixture
@@ -55,6 +57,45 @@ def test_what_an_openwire_consumer_receives(server, queue):
 def test_transactions_work_on_default_classic(server):
     card = conformance.check(server.url, only=["transaction-*"], timeout=TIMEOUT, quiet=0.05)
     assert card.passed and [result for result in card.results if result.result == conformance.FAIL] == []
+
+
+@pytest.mark.slow
+@on_brokers("classic", "classic-defaults")
+def test_selector_on_classic_passes_a_backlog_only_with_a_larger_page(server, connection, queue):
+    session = connection.create_session(transacted=True)
+    producer = session.create_producer(queue)
+    for number in range(301):
+        producer.send(str(number), properties={"n": number})
+    session.commit()
+    consumer = session.create_consumer(queue, "n = 300")
+    if server.is_recommended:
+        assert consumer.receive(TIMEOUT).body == "300"
+    else:
+        assert consumer.receive(timeout=2) is None
+
+
+class RecommendedDispatch(Dispatch):
+    is_recommended = True
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not os.environ.get("QDROUTERD"), reason="QDROUTERD does not name the router's command")
+@on_brokers("artemis")
+def test_recommended_dispatch_delivers_large_messages_in_order_after_a_rollback(server, tmp_path):
+    """The stall and the reordering without these settings are races, so only their absence is asserted."""
+    bodies = [str(number).ljust(30_000) for number in range(20)]
+    with RecommendedDispatch(tmp_path, server) as router:
+        router.wait_for_route()
+        for _ in range(10):
+            queue = server.create_queue()
+            fill(server.url, queue, bodies)
+            with jmsish.connect(router.url, profile="artemis") as connection:
+                session = connection.create_session(transacted=True)
+                consumer = session.create_consumer(queue)
+                assert consumer.receive(TIMEOUT).body == bodies[0]
+                session.rollback()
+                assert drain(consumer, len(bodies)) == bodies
+                session.commit()
 
 
 @pytest.mark.slow
@@ -161,7 +202,7 @@ class TestExpiredDeadLetter:
         (500, ["-n", "450"], 400, "maxBrowsePageSize"),
         (500, ["-n", "400"], 400, None),
         (399, [], 399, None),
-        (300, ["--selector", "n >= 200"], 0, "may have more matches"),
+        (300, ["--selector", "n >= 200"], 100, "may have more matches"),  # the command cannot see maxPageSize
         (200, ["--selector", "n >= 190"], 10, None),
     ],
 )

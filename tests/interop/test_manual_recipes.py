@@ -7,7 +7,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import TIMEOUT, drain, drain_queue, fill, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, slow, wait_until
 from tests.interop.test_replay import create_queue as create_queue
 from tests.interop.test_replay import url as url
 from tests.support.app import run_until, take_bodies
@@ -170,7 +170,8 @@ class TestMoveSaysWhatItHasLeft:
 
         return fill_deep
 
-    @on_brokers(*slow("artemis", "classic", "classic-defaults"))
+    @on_brokers(*slow("artemis", "classic-defaults"))
+    @not_with("recommended")
     def test_match_deep_in_the_queue(self, server, url, fill_deep, capfd):
         source = server.create_queue("paged" if server.name == "artemis" else "plain").name
         fill_deep(source, 1000, 1000)

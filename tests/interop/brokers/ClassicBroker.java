@@ -22,7 +22,7 @@ import org.apache.activemq.store.kahadb.KahaDBPersistenceAdapter;
 /**
  * Runs ActiveMQ Classic. Arguments: AMQP port, OpenWire port, data folder, and the capacity of the "full." queues in
  * messages. Without a capacity, the only special queues are the "blocked." ones, which block their senders when full.
- * The system property "recommended" makes the manual's four settings, and "scheduler" enables the scheduler alone. The
+ * The system property "recommended" makes the manual's five settings, and "scheduler" enables the scheduler alone. The
  * property "limitedPort" is that of a second AMQP connector, which limits a message to 10 MiB, as the sample
  * configuration of recent releases does.
  */
@@ -87,9 +87,10 @@ public class ClassicBroker {
         }
         if (Boolean.getBoolean("recommended")) {
             broker.setSchedulerSupport(true);
-            PolicyEntry inOrder = new PolicyEntry();
-            inOrder.setStrictOrderDispatch(true);
-            broker.getDestinationPolicy().setDefaultEntry(inOrder);
+            PolicyEntry policy = new PolicyEntry();
+            policy.setStrictOrderDispatch(true);
+            policy.setMaxPageSize(10_000);
+            broker.getDestinationPolicy().setDefaultEntry(policy);
             amqp += "?transport.transformer=jms&transport.tcpNoDelay=true";
         }
         broker.addConnector(amqp);

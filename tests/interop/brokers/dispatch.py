@@ -35,11 +35,14 @@ class Dispatch(Server):
         self.broker, self.transactions = broker, transactions
 
     def configure(self) -> None:
+        connector = {"name": "broker", "host": "127.0.0.1", "port": self.broker.port, "role": "route-container"}
+        if self.is_recommended:
+            connector["maxFrameSize"] = 1024 * 1024
         entities = [
             ["router", {"mode": "standalone", "id": "dispatch-under-test", "workerThreads": 1}],
             ["log", {"module": "DEFAULT", "enable": "info+", "outputFile": "stderr"}],
             ["listener", {"host": "127.0.0.1", "port": self.port, "saslMechanisms": "ANONYMOUS"}],
-            ["connector", {"name": "broker", "host": "127.0.0.1", "port": self.broker.port, "role": "route-container"}],
+            ["connector", connector],
             ["address", {"prefix": "auto", "waypoint": "yes"}],
             ["address", {"prefix": "news", "distribution": "multicast"}],
         ]
