@@ -39,7 +39,7 @@ def test_sentry_recipe_works_in_an_asyncio_worker(shop):
 
 
 def test_process_pool_of_the_runtimes_guide_works_and_stops(start, broker, jms):
-    command = start(code_blocks("docs/how-to/runtimes.md", "python")[1], *ONE)
+    command = start(code_blocks("docs/how-to/runtimes.md", "python")[0], *ONE)
     send(jms, "a", queue="documents")
     assert take_bodies(broker.url, "rendered") == ["A"]
     assert command.stop() == 0
