@@ -154,6 +154,9 @@ A body outlasts the failures of another consumer
     end_body; read -> read
 A reader raises when the link ends
     AUTO stream_threshold=100; open; begin_body; receive; read; detach -> InvalidDestinationError
+A reader raises when the link is replaced, and its body does not keep the new link after a close
+    AUTO stream_threshold=100 reattach_idle_links=True; open; begin_body; receive; read;
+    detach idle=True -> IllegalStateError; close => drain, detach
 A body that the application acknowledges does not keep a replaced link after a close
     CLIENT stream_threshold=100 reattach_idle_links=True; open; begin_body; receive; detach idle=True; acknowledge;
     close => drain, detach
