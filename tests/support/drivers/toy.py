@@ -119,6 +119,9 @@ class ToyConnection:
         self.eof = True
         self.closed = True
 
+    def send_heartbeat(self) -> None:
+        pass
+
     def take_output(self) -> bytes:
         data = bytes(self._output)
         self._output.clear()

@@ -145,6 +145,22 @@ def test_silent_broker_is_noticed_although_every_timer_is_late(relay):
     run_on("asyncio", scenario())
 
 
+def test_late_timer_does_not_put_off_the_heartbeat(relay):
+    async def scenario():
+        async with aio.connect(relay.url) as connection:
+            driver, written = connection._driver, []
+            await connection.create_session()
+            driver.tick()
+            with pytest.MonkeyPatch.context() as patch:
+                patch.setattr(driver.transport, "write", written.append)
+                lose_time(patch, driver, 20)
+                driver.tick()
+                driver.flush()
+            assert written == [EMPTY_FRAME]
+
+    run_on("asyncio", scenario())
+
+
 @pytest.mark.parametrize("loop", LOOPS)
 def test_response_in_the_socket_is_no_timeout_in_a_loop(loop, relay, monkeypatch):
     async def scenario():
