@@ -9,7 +9,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 _SCALARS = frozenset({str, int, float, bool, type(None)})
@@ -35,20 +35,29 @@ def find_partial_rows(value: Any) -> list[PartialRow]:
     if row_class is None:
         return []
     rows = []
-    pending = [value]
-    seen: dict[int, Any] = {}  # Keeps each object alive, so that its ID stays its own.
-    while pending:
-        item = pending.pop()
-        if type(item) in _SCALARS or id(item) in seen:
-            continue
-        seen[id(item)] = item
-        pending += _list_children(item)
+    for item in _walk(value):
         if isinstance(item, row_class):
             fields = _list_sent_fields(item)
             missing = [name for name in fields if name not in item.__dict__]
             if missing and sys.modules["sqlalchemy"].inspect(item, raiseerr=False) is not None:
                 rows.append(PartialRow(item, missing[0], is_empty=missing == fields))
     return rows
+
+
+def count_empty_mappings(value: Any) -> int:
+    """Return how many distinct empty mappings a value contains, at any depth."""
+    return sum(isinstance(item, Mapping) and not item for item in _walk(value))
+
+
+def _walk(value: Any) -> Iterator[Any]:
+    pending = [value]
+    seen: dict[int, Any] = {}  # Keeps each object alive, so that its ID stays its own.
+    while pending:
+        item = pending.pop()
+        if type(item) not in _SCALARS and id(item) not in seen:
+            seen[id(item)] = item
+            pending += _list_children(item)
+            yield item
 
 
 def _list_sent_fields(model: Any) -> list[str]:
@@ -58,7 +67,7 @@ def _list_sent_fields(model: Any) -> list[str]:
 def _list_children(value: Any) -> list[Any]:
     if isinstance(value, sys.modules["pydantic"].BaseModel):
         extra = getattr(value, "__pydantic_extra__", None)
-        return [*map(value.__dict__.get, _list_sent_fields(value)), extra]
+        return [*map(value.__dict__.get, _list_sent_fields(value)), extra or None]
     if isinstance(value, Mapping):
         return list(value.values())
     if isinstance(value, (list, tuple, set, frozenset, deque)):

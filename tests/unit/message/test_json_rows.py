@@ -176,6 +176,11 @@ def test_expired_row_that_is_not_written_does_no_harm(expired, hold, expected, c
     assert not caplog.records
 
 
+@pytest.mark.parametrize("other", [{}, "a {} b"])
+def test_empty_object_beside_an_unwritten_row_does_no_harm(expired, other):
+    assert send(Event(order=None, anything=[Reference(ignored=expired), other]))["anything"][1] == other
+
+
 def test_row_with_deferred_columns_is_sent_with_one_warning(db, expired, caplog):
     db.expunge_all()
     order = db.exec(select(Order).options(load_only(Order.item))).one()
