@@ -80,7 +80,7 @@ On RabbitMQ, an interrupted receive does not raise the prefetch
 On RabbitMQ, a reconnect keeps a message's failures, and the prefetch grows from zero
     CLIENT profile=rabbitmq; open; enqueue delivery_count=1; receive -> m1*2; recover;
     cut; reconnect => header, open, begin, attach q; enqueue delivery_count=1 again=True + enqueue 3; receive -> m1*3;
-    receive; receive; receive; acknowledge; start => credit 1
+    receive; receive; acknowledge; start => nothing; receive; acknowledge; start => credit 1
 On Classic, a poll without prefetch leaves no credit, and grants none after a stop
     AUTO profile=activemq; open prefetch=0; enqueue + poll -> m1 => drain, accepted 0;
     ignore drains; poll; stop; answer_drain -> None => nothing

@@ -74,8 +74,9 @@ def test_misuse(script, caplog):
 @scripts("""
 A second close of a session waits for the first, and repeats nothing
     TRANSACTED; open; enqueue 2; receive; ignore commands; close session; close session -> nothing => nothing;
-    receive + poll -> IllegalStateError, IllegalStateError; answer -> closed, closed => released 1, end;
-    check -> IllegalStateError; close session -> closed
+    answer -> closed, closed => released 1, end; check -> IllegalStateError; close session -> closed
+A receive raises once its session's close has begun its own steps
+    CLIENT; open; ignore drains; close session; receive + poll -> IllegalStateError, IllegalStateError; answer
 A second close of a consumer returns at once
     CLIENT; open; ignore drains; close; close -> closed; answer -> closed => detach
 An acknowledgement does not detach a consumer before its unread messages are back
