@@ -26,7 +26,7 @@ ADVICE = {
 
 UNCHECKED = {
     "activemq": "strictOrderDispatch (order after a restart); transport.tcpNoDelay=true (fast commits); "
-    "sendFailIfNoSpace and advisorySupport (queue limits)",
+    "maxPageSize (selectors and groups behind a backlog); sendFailIfNoSpace and advisorySupport (queue limits)",
     "artemis": "address-full-policy (queue limits); a grouping-handler (message groups in a cluster)",
     "broker-j": "overflowPolicy (queue limits); alternateBinding and maximumDeliveryAttempts (dead letters)",
     "rabbitmq": "x-dead-letter-exchange on every quorum queue; x-overflow=reject-publish with a length limit",
