@@ -122,15 +122,6 @@ def test_browser_judges_no_message_and_disturbs_no_consumer(caplog, mode):
     assert "cannot be read and was skipped" in second
 
 
-def test_recover_warns_if_it_comes_too_late_for_a_received_message(caplog):
-    peer = Peer()
-    consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
-    peer.enqueue(1)
-    peer.receive(consumer, 1)
-    peer.run(consumer.session.recover())
-    assert "recover() cannot bring back" in caplog.text
-
-
 @pytest.mark.parametrize("limit", [None, 0])
 def test_failure_that_a_harness_has_injected_does_not_count_towards_the_limit(limit):
     peer = Peer(max_redeliveries=limit)

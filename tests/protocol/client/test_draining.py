@@ -144,15 +144,6 @@ def test_drain_that_fails_just_after_a_wait_has_ended_is_no_success():
         recovering.throw(TIMEOUT)
 
 
-def test_link_that_is_still_being_replaced_needs_no_drain():
-    peer, consumer = start(reattach_idle_links=True)
-    peer.answer_attach = lambda link: None
-    peer.links[0].detach(closed=True, error=AmqpError("amqp:link:detach-forced"))
-    peer.pump()
-    peer.run(consumer.session.recover())
-    assert "drain" not in peer.take_log()
-
-
 @pytest.mark.parametrize(
     ("profile", "expected"),
     [

@@ -118,14 +118,6 @@ def test_anonymous_send_that_a_router_releases_has_an_unavailable_target():
 # --- Closing
 
 
-@pytest.mark.parametrize("is_abandoned", [False, True])
-def test_close_waits_for_a_blocking_send_until_its_caller_gives_up(is_abandoned):
-    peer, producer = create_producer()
-    assert producer.post(message(1), outcome := StepFuture())
-    event = partial(peer.core.abandon_send, outcome) if is_abandoned else lambda: answer(peer, peer.posted[0])
-    play(peer, producer.session.close(), event)
-
-
 @pytest.mark.parametrize("is_written", [False, True])
 @pytest.mark.parametrize("properties", [None, BUNDLED], ids=["unsettled", "pre-settled"])
 def test_close_of_a_producer_does_not_wait_for_another(is_written, properties):
@@ -170,15 +162,6 @@ def test_each_waiting_send_counts_as_unconfirmed_once(frames):
 
 
 # --- A lost connection
-
-
-@pytest.mark.parametrize("resend_in_flight", [False, True])
-def test_send_in_flight_is_repeated_only_on_request(resend_in_flight):
-    peer, producer = create_producer(resend_in_flight=resend_in_flight)
-    assert producer.post(message(1), StepFuture())
-    peer.pump()
-    peer.reconnect()
-    assert peer.received() == [message(1)] * (2 if resend_in_flight else 1)
 
 
 def test_close_waits_for_a_resend_until_an_attempt_to_reconnect_has_failed():

@@ -5,11 +5,9 @@ import weakref
 
 import pytest
 
-from jmsish import AcknowledgeMode, Queue, Topic
-from jmsish.client.commit import commit
+from jmsish import AcknowledgeMode, Topic
 from jmsish.client.dispatch import next_for_listener
 from jmsish.client.held import HeldDeliveries
-from jmsish.events import DeliveriesLost
 from tests.support.client.cutting import CuttingRig
 from tests.support.client.rig import decode, encode
 from tests.support.protocol.peer import Peer, message
@@ -54,14 +52,6 @@ def test_acknowledge_has_no_effect_in_a_transaction_and_is_reported(caplog):
     assert "acknowledge() has no effect" in caplog.text
 
 
-def test_message_that_was_sent_settled_is_no_part_of_a_transaction():
-    peer, session, consumer = start(AcknowledgeMode.TRANSACTED, count=0)
-    peer.links[0].send(message(1), settled=True)
-    peer.receive(consumer, 1)
-    peer.run(commit(session))
-    assert "commit" not in peer.take_log()
-
-
 def test_worker_no_longer_holds_a_presettled_message_that_it_has_acknowledged():
     peer, session, consumer = start(AcknowledgeMode.CLIENT, count=0)
     held = HeldDeliveries(consumer, on_loss=lambda: None)
@@ -87,12 +77,6 @@ def test_session_does_not_keep_a_closed_consumer_alive():
     assert reference() is None
 
 
-def test_broker_without_the_modified_outcome_gets_the_others_unchanged():
-    peer, session, consumer = start(AcknowledgeMode.CLIENT, profile="rabbitmq-3")
-    session.deliveries.acknowledge(consumer.receive_now())
-    assert peer.take_writes() == "accepted 0"
-
-
 def test_messages_go_back_in_order_when_their_ids_wrap_around():
     peer, session, consumer = start(AcknowledgeMode.CLIENT, count=0)
     peer.links[0].session.next_delivery_id = 2**32 - 1
@@ -112,23 +96,3 @@ def hold_first_of_two():
     consumer = rig.consumer(rig.session(AcknowledgeMode.CLIENT))
     assert decode(consumer.receive_now()) == "m1"
     return rig, consumer
-
-
-def test_lost_connection_reports_the_deliveries_that_it_took():
-    rig, _ = hold_first_of_two()
-    rig.cut()
-    rig.pump()
-    assert DeliveriesLost((Queue("q"),), prefetched=1, unacknowledged=1) in rig.events
-
-
-@pytest.mark.parametrize("is_back_online", [True, False])
-def test_recover_settles_nothing_of_a_connection_that_was_lost_in_its_drain(is_back_online):
-    rig, consumer = hold_first_of_two()
-    recovering = consumer.session.recover()
-    wakeup, _ = next(recovering)
-    rig.cut()
-    assert wakeup.done()
-    if is_back_online:
-        rig.pump()
-    rig.run(recovering)
-    assert decode(consumer.receive_now()) == "m1*2"

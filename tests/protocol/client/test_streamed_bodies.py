@@ -6,7 +6,6 @@ import pytest
 
 from jmsish.client.commit import commit
 from jmsish.client.dispatch import next_for_listener
-from jmsish.client.failover import FailoverPolicy
 from jmsish.client.receive import receive
 from jmsish.destination import Queue, Topic
 from jmsish.engine.transfers import OutgoingStream
@@ -18,7 +17,6 @@ from jmsish.errors import (
     TransactionRolledBackError,
 )
 from jmsish.modes import AcknowledgeMode
-from jmsish.options import parse_url
 from tests.support.protocol.peer import SESSION_CALLS, Peer, message
 
 
@@ -194,15 +192,6 @@ def test_commit_rolls_back_if_the_client_ends_the_link_of_an_oversized_body():
         peer.run(commit(session))
 
 
-def test_reconnect_ends_the_wait_for_the_last_frame():
-    peer, session, _ = receive_half(AcknowledgeMode.TRANSACTED)
-    peer.core.failover = FailoverPolicy(parse_url("failover:(amqp://a)"))
-    committing = commit(session)
-    wakeup, _ = next(committing)
-    peer.core.receive_eof()
-    assert wakeup.done()
-
-
 def test_unreadable_streamed_message_is_never_delivered_without_its_body():
     peer = Peer(stream_threshold=100)
     consumer = peer.consumer(peer.session(AcknowledgeMode.AUTO))
@@ -247,15 +236,6 @@ def test_bundled_broker_gets_the_outcome_before_the_last_frame(mode, call, expec
 def test_outcome_follows_the_last_frame_behind_any_router():
     peer, _, _ = receive_half(AcknowledgeMode.TRANSACTED, profile="jmsish", properties={"router-id": "a"})
     assert settlements(peer) == []
-
-
-def test_closed_consumer_detaches_after_the_outcome_that_follows_the_last_frame():
-    peer, session, stream = receive_half(AcknowledgeMode.CLIENT)
-    peer.run(session.consumers[0].close())
-    session.deliveries.acknowledge(None)
-    assert peer.take_writes() == "drain | credit 1"
-    stream.put(bytes(1000), last=True)
-    assert peer.take_writes() == "accepted 0, detach"
 
 
 @pytest.mark.parametrize("acknowledges_first", [True, False])

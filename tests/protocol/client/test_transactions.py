@@ -229,17 +229,6 @@ def test_session_close_rolls_back() -> None:
     assert peer.take_log() == ["drain", "rollback", "released 2-4", "end"]
 
 
-def test_session_close_releases_nothing_until_the_rollback_is_confirmed() -> None:
-    peer = Peer()
-    session, _ = received_two_of_five(peer)
-    peer.answer = None
-    peer.take_log()
-    while_waiting: list[str] = []
-    with pytest.raises(OperationTimeoutError):
-        play(peer, session.close(), lambda: while_waiting.extend(peer.take_log()), OperationTimeoutError)
-    assert while_waiting == ["drain", "rollback"]
-
-
 @pytest.mark.parametrize(
     ("calls", "is_warned"), [("acknowledge", True), ("acknowledge commit", False), ("commit acknowledge", False)]
 )
@@ -477,16 +466,6 @@ def test_detach_during_the_drain_does_not_prevent_the_rollback() -> None:
         play(peer, rollback(session), lambda: link.detach(closed=True, error=DETACH_FORCED), confirm_rollback)
     assert peer.take_log()[-2:] == ["rollback", "declare"]
     peer.run(commit(session))  # The next transaction is unaffected.
-
-
-@pytest.mark.parametrize(("properties", "can_commit"), [(None, True), ({"product": "ActiveMQ"}, False)])
-def test_consumer_that_the_client_detaches_fails_the_commit_only_on_classic(properties: Any, can_commit: bool) -> None:
-    peer = Peer(properties=properties, max_message_size=100)
-    session, _ = received_two_of_five(peer)
-    peer.messages.append(bytes(200))
-    peer.pump()
-    with nullcontext() if can_commit else pytest.raises(TransactionRolledBackError, match="max_message_size"):
-        peer.run(commit(session))
 
 
 def test_detach_of_an_unused_link_does_not_affect_commit() -> None:

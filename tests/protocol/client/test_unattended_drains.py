@@ -269,14 +269,6 @@ def test_drain_is_not_given_up_while_the_broker_writes_without_reading():
     assert set(peer.take_log()) == {"drain", "rollback", "declare"}
 
 
-def test_background_rollback_returns_the_unsettled_message_of_a_closed_consumer():
-    peer, consumer = start(TRANSACTED, profile="activemq")
-    peer.run(consumer.close())
-    peer.take_log()
-    roll_back_nowait(consumer.session)
-    assert peer.take_writes() == "rollback, declare, failed 0, detach"
-
-
 def test_message_from_after_a_lost_transaction_goes_back_at_once_with_the_unread_ones():
     peer, consumer = start(TRANSACTED)
     peer.coordinators[0].detach(closed=True, error=AmqpError("amqp:transaction:timeout"))

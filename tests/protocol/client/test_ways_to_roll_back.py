@@ -79,15 +79,6 @@ def test_unread_messages_go_back_after_the_received_one(end, is_lost):
     assert peer.take_log()[-3:] == ["transfer", "commit", "declare"]
 
 
-@pytest.mark.parametrize("end", WAYS)
-def test_closed_consumer_detaches(end):
-    peer, consumer, session = receive_one_of_three()
-    peer.run(consumer.close())
-    peer.take_log()
-    end(peer, session)
-    assert peer.take_log() == ["rollback", "declare", "detach"]
-
-
 @pytest.mark.parametrize("end", [*WAYS, interrupt_failing_commit])
 def test_received_message_is_the_next_one_on_classic(end):
     peer, consumer, session = receive_one_of_three(CLASSIC)

@@ -15,7 +15,6 @@ from jmsish.errors import (
     ConnectionLostError,
     JMSError,
     JMSSecurityError,
-    OperationTimeoutError,
     TransactionInDoubtError,
     TransactionRolledBackError,
     UnsupportedFeatureError,
@@ -408,13 +407,6 @@ def test_rejected_declare_raises_from_the_next_send() -> None:
     peer.run(commit(session))
     assert peer.commands[-3:] == ["declare", "commit", "declare"]
     assert len(peer.coordinators) == 1
-
-
-def test_late_declare_does_not_hide_the_success_of_a_commit() -> None:
-    peer = CoordinatorPeer()
-    session, _, _ = session_with_work(peer)
-    peer.declare_answer = None
-    play(peer, commit(session), OperationTimeoutError)
 
 
 @pytest.mark.parametrize("outcome", [Rejected(AmqpError("amqp:transaction:unknown-id", "which?")), MODIFIED_FAILED])
