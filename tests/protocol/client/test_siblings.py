@@ -44,3 +44,12 @@ def test_retry_of_a_failing_listener_is_still_delayed_after_its_sibling_has_clos
     peer.run(sibling.close())
     assert listener.buffer
     assert next_for_listener(session) is None
+
+
+def test_fiftieth_consumer_of_one_queue_causes_one_warning(caplog):
+    peer = Peer()
+    session = peer.session()
+    for _ in range(51):
+        peer.consumer(session, prefetch=0)
+    (warning,) = caplog.messages
+    assert "50 open consumers of queue://q" in warning

@@ -18,6 +18,7 @@ from jmsish.errors import (
 )
 from jmsish.modes import AcknowledgeMode
 from tests.support.protocol.peer import SESSION_CALLS, Peer, message
+from tests.support.transactions.calls import play
 
 
 def test_session_close_wakes_a_blocked_reader() -> None:
@@ -236,6 +237,18 @@ def test_bundled_broker_gets_the_outcome_before_the_last_frame(mode, call, expec
 def test_outcome_follows_the_last_frame_behind_any_router():
     peer, _, _ = receive_half(AcknowledgeMode.TRANSACTED, profile="jmsish", properties={"router-id": "a"})
     assert settlements(peer) == []
+
+
+def test_commit_does_not_wait_for_an_unreadable_body_that_was_sent_settled():
+    peer = Peer(stream_threshold=100)
+    session = peer.session()
+    consumer = peer.consumer(session)
+    start_body(peer.links[0], settled=True, head=b"\x00St\xc1\x03\x02\x43\x43")
+    peer.take_log()
+    assert consumer.receive_now() is None
+    peer.run(peer.producer(session).send(message(9), None))
+    play(peer, commit(session))
+    assert settlements(peer) == ["transfer", "commit"]
 
 
 @pytest.mark.parametrize("acknowledges_first", [True, False])

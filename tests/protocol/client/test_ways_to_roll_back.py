@@ -87,6 +87,14 @@ def test_received_message_is_the_next_one_on_classic(end):
     assert (redelivered.body, redelivered.delivery_count) == ("m1", 2)
 
 
+def test_failing_commit_waits_only_once_for_a_silent_classic():
+    peer, _, session = receive_one_of_three(CLASSIC)
+    forbid_commit(session)
+    peer.answer = None
+    with pytest.raises(jmsish.TransactionRolledBackError):
+        play(peer, commit(session), jmsish.OperationTimeoutError)
+
+
 @pytest.mark.parametrize(
     ("end", "expected"),
     [
