@@ -177,8 +177,8 @@ def test_batch_stays_within_the_transaction_limit_of_service_bus(broker, monkeyp
     assert len(sizes) == 300
 
 
-@pytest.mark.parametrize(("group", "expected"), [("A", ["open", "pay"]), ("B", ["open", "pay", "open", "open"])])
-def test_retry_of_a_refused_send_makes_no_call_behind_its_groups_later_calls(broker, worker, jms, group, expected):
+@pytest.mark.parametrize(("groups", "retries"), [("AA", 0), ("AB", 2), ((None, None), 2)])
+def test_retry_of_a_refused_send_makes_no_call_behind_its_groups_later_calls(broker, worker, jms, groups, retries):
     broker.declare_queue("reminders", delayed_delivery=False)
     calls = []
 
@@ -190,11 +190,11 @@ def test_retry_of_a_refused_send_makes_no_call_behind_its_groups_later_calls(bro
         else:
             context.send("out", step)
 
-    jms.send("in", "open", properties={"JMSXGroupID": "A"})
-    jms.send("in", "pay", properties={"JMSXGroupID": group})
+    for step, group in zip(["open", "pay"], groups, strict=True):
+        jms.send("in", step, properties=group and {"JMSXGroupID": group})
     with worker:
         broker.queue("in").wait_for_depth(0)
-    assert calls == expected
+    assert calls == ["open", "pay"] + retries * ["open"]
     assert [message.body for message in broker.queue("out").messages()] == ["pay"]
     (letter,) = broker.queue("in.dead").messages()
     assert (letter.body, letter.properties["jmsish_attempts"]) == ("open", 3)

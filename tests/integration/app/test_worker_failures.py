@@ -282,8 +282,9 @@ def test_attempts_do_not_follow_a_forwarded_message(worker, jms):
     assert attempts == [1]
 
 
-def test_requeue_is_refused_at_start_without_delays(app, broker):
-    worker = app.Worker(broker.url, profile="solace")
+@pytest.mark.parametrize("profile", ["solace", "servicebus"])  # Service Bus would drop the copy as a duplicate.
+def test_requeue_is_refused_at_start_without_delays(app, broker, profile):
+    worker = app.Worker(broker.url, profile=profile)
     worker.listener("in", retry="requeue")(fail)
     with pytest.raises(jmsish.UnsupportedFeatureError, match="retry='hold'"):
         worker.start()
