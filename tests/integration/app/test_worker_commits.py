@@ -149,6 +149,15 @@ class TestWithoutTransactions:
         run_until(worker, processed=1)
         assert take(broker.url, "out")[0].jms_delivery_mode == jmsish.DeliveryMode.PERSISTENT
 
+    def test_send_does_not_overtake_a_refused_one(self, app, broker):
+        broker.declare_queue("out")
+        broker.declare_queue("full", max_messages=1, overflow="reject")
+        worker = app.Worker(broker.url, profile=ACKNOWLEDGING)
+        forward(worker, act=lambda body, context: context.send("full", body), backoff=3600, max_backoff=3600)
+        fill(broker, "ab")
+        run_until(worker, paused=1)
+        assert list_bodies(broker, "out") == ["a"]
+
     @pytest.mark.parametrize(("group", "returned"), [("A", ["refused", "next"]), ("B", ["refused"])])
     def test_message_is_not_acknowledged_ahead_of_its_group(self, app, broker, monkeypatch, group, returned):
         for name in ("_MIN_FILL_SECONDS", "_MAX_FILL_SECONDS"):
