@@ -156,7 +156,7 @@ def test_listener_on_dlq_needs_its_high_limit(url, has_limit, capsys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", ["ordering", "outbox"])
+@pytest.mark.parametrize("page", ["celery", "ordering", "outbox"])
 def test_guide_that_runs_a_worker(url, tmp_path, page):
     source = find_blocks(f"docs/how-to/{page}.md", "")
     source = re.sub(r", delivery_delay=[\d.]+", "", source)  # RabbitMQ refuses it
