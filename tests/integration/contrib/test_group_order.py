@@ -14,6 +14,7 @@ from tests.support.app import TIMEOUT, take, take_bodies, wait_for
 from tests.support.outbox.scripted_broker import ScriptedBroker
 from tests.support.relay import Relay
 from tests.support.scenarios.outbox.relay_scenarios import NUMBERS, intercept
+from tests.support.scenarios.outbox.server_scenarios import SHORT_TIMEOUT
 
 NO_TRANSACTIONS = {"order": "group", "profile": "rabbitmq"}
 TOO_LARGE = AmqpError(conditions.MESSAGE_SIZE_EXCEEDED, "too large")
@@ -147,6 +148,19 @@ def test_large_groups_go_into_transactions(project, broker, monkeypatch):
 
 
 @pytest.mark.slow
+def test_each_row_is_sent_once_if_only_some_go_into_a_transaction(project, broker):
+    large = [f"a{number}" for number in range(8)]
+    store(project, "orders", *large)
+    store(project, "audit", "b1", "b2")
+    with project.relay(broker.url, order="group"):
+        wait_for(lambda: project.waiting == 0)
+        store(project, "orders", "a8")
+        wait_for(lambda: project.waiting == 0)
+    assert take_bodies(broker.url, "orders", 9) == [*large, "a8"]
+    assert take_bodies(broker.url, "audit", 2) == ["b1", "b2"]
+
+
+@pytest.mark.slow
 def test_connection_lost_during_a_transaction_leaves_no_rows_in_hand(project, broker, monkeypatch):
     cuts = [True]
 
@@ -171,6 +185,43 @@ def test_more_destinations_than_producers(project, broker, monkeypatch):
     with project.relay(broker.url, order="group"):
         wait_for(lambda: project.waiting == 0)
     assert [broker.queue(f"q{number}").depth for number in range(10)] == [3] * 10
+
+
+@pytest.mark.slow
+def test_unconfirmed_row_is_not_repeated_however_many_destinations_follow(project, monkeypatch):
+    monkeypatch.setattr(group_sender, "_MAX_PRODUCERS", 4)
+    store(project, "audit", "late")
+    with ScriptedBroker(lambda send: None if send.body == "late" else ACCEPTED) as broker:
+        with project.relay(broker.url, **NO_TRANSACTIONS):
+            wait_for(lambda: broker.unconfirmed)
+            for number in NUMBERS[:6]:
+                store(project, f"q{number}", number)
+                wait_for(lambda: project.waiting == 1)
+            broker.confirm()
+            wait_for(lambda: project.waiting == 0)
+    assert broker.received == ["late", *NUMBERS[:6]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("answer", [Rejected(None), None], ids=["refused", "unconfirmed"])
+def test_group_keeps_its_order_after_a_row_is_set_aside(project, answer):
+    """The relay then retries many rows in one go, because it expects to set those aside too."""
+    answers = [answer]
+
+    def on_send(send):
+        if send.body == "a0":
+            return Rejected(TOO_LARGE)
+        return answers.pop() if answers and send.body == "a1" else ACCEPTED
+
+    store(project, "orders", "a0", "a1", "a2", "a3")
+    with ScriptedBroker(on_send) as broker, project.relay(broker.url, **NO_TRANSACTIONS):
+        wait_for(lambda: not answers)
+        store(project, "audit", "1")  # it is sent only after the retries have ended
+        wait_for(lambda: "1" in broker.accepted)
+        broker.confirm()
+        wait_for(lambda: project.waiting == 0)
+    assert [body for body in broker.accepted if body != "1"] == ["a1", "a2", "a3"]
+    assert len(project.errors) == 1
 
 
 @pytest.mark.slow
@@ -242,6 +293,38 @@ def test_retry_is_not_blamed_if_another_row_ends_the_connection(project):
         wait_for(lambda: project.waiting == 0)
     assert broker.accepted == ["1"]
     assert project.sql("SELECT destination FROM jmsish_outbox") == ["queue://audit"]
+
+
+@pytest.mark.slow
+def test_neither_of_two_unconfirmed_rows_is_blamed_for_the_end_of_the_connection(project):
+    closes = [TOO_LARGE] * 2  # for the first sends, and for their retries
+
+    def close_at_the_second_row(send):
+        engine = send.link.session.engine
+        if not closes:
+            return ACCEPTED
+        if any(each.link.session.engine is engine for each in broker.unconfirmed):
+            engine.close(closes.pop())
+        return None
+
+    store(project, "orders", "1")
+    store(project, "audit", "2")
+    with ScriptedBroker(close_at_the_second_row) as broker:
+        with project.relay(broker.url, **SHORT_TIMEOUT, **NO_TRANSACTIONS):
+            wait_for(lambda: project.waiting == 0)
+    assert project.errors == []
+
+
+@pytest.mark.slow
+def test_damaged_row_does_not_stop_a_destination_that_is_being_retried(project):
+    store(project, "orders", "a0", "a1")
+    with ScriptedBroker(lambda send: Rejected(None) if send.body == "a0" else ACCEPTED) as broker:
+        with project.relay(broker.url, **NO_TRANSACTIONS):
+            wait_for(lambda: broker.received)
+            damage = "UPDATE jmsish_outbox SET message = :junk WHERE id = (SELECT min(id) FROM jmsish_outbox)"
+            project.sql(damage, junk=b"\x00junk")
+            wait_for(lambda: project.waiting == 0)
+    assert (broker.accepted, len(project.errors)) == (["a1"], 1)
 
 
 @pytest.mark.slow

@@ -3,12 +3,13 @@
 import asyncio
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 import jmsish
-from jmsish.codec.conditions import DECODE_ERROR, INTERNAL_ERROR
-from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError
+from jmsish.codec.conditions import DECODE_ERROR, INTERNAL_ERROR, INVALID_FIELD, NOT_FOUND, RESOURCE_LIMIT_EXCEEDED
+from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, RELEASED, AmqpError, Rejected
 from jmsish.contrib.relay import database, group_sender, loop
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.outbox.scripted_broker import ScriptedBroker
@@ -25,6 +26,23 @@ def release():
     event = threading.Event()
     yield event
     event.set()
+
+
+@pytest.fixture
+def now(monkeypatch):
+    """The time by which the relay judges refusals. It stands still, and retries are quick."""
+    now = [0.0]
+    monkeypatch.setattr("jmsish.app.clock.monotonic", lambda: now[0])
+    for module in (loop, group_sender):
+        monkeypatch.setattr(module, "_MIN_RETRY_DELAY", 0.005)
+        monkeypatch.setattr(module, "_MAX_RETRY_DELAY", 0.005)
+    return now
+
+
+def wait_for_tries(project, tries):
+    """Wait until the relay has judged another try, unless it sets a row aside. The list gets an item for each."""
+    count = len(tries) + 3
+    wait_for(lambda: len(tries) >= count or project.errors)
 
 
 def lease_until(project):
@@ -162,6 +180,49 @@ def test_stop_keeps_a_row_that_the_broker_never_confirms(project, order):
 
 
 @pytest.mark.slow
+def test_stop_waits_for_the_unconfirmed_row_and_sends_no_other(project):
+    """Otherwise the next relay would repeat that row."""
+    project.send("orders", "a", "b")
+    with ScriptedBroker(lambda send: None) as broker, ThreadPoolExecutor(1) as pool:
+        with project.relay(broker.url, profile="solace", lease=1.5, timeout=2 * TIMEOUT) as relay:
+            wait_for(lambda: broker.unconfirmed)
+            stopped = pool.submit(relay.stop)
+            wait_for(lambda: relay.health.problem == "not running")
+            wait_for_renewals(project, 2)
+            broker.confirm()
+            stopped.result()
+    assert (project.waiting, broker.received) == (1, ["a"])
+
+
+@pytest.mark.slow
+def test_confirmed_row_is_deleted_although_the_broker_has_gone(project, broker, release):
+    """Otherwise the relay that takes over would repeat it."""
+
+    def delete(original, rows):
+        if not release.is_set():
+            raise OSError("the database is down")
+        return original(rows)
+
+    project.send("orders", "a")
+    with intercept(project.relay(broker.url), "delete_rows", delete):
+        assert take_bodies(broker.url, "orders") == ["a"]
+        broker.stop()
+        release.set()
+        wait_for(lambda: project.waiting == 0)
+
+
+@pytest.mark.slow
+@both_orders
+def test_standby_sends_nothing(project, broker, order):
+    project.send("orders", "a")
+    project.sql("UPDATE jmsish_state SET lease_owner = 'other', lease_until = :t", t=int(time.time() + 600) * 1000)
+    tries, relay = [], project.relay(broker.url, order=order, lease=0.04)
+    with intercept(relay, "take_lease", lambda take, *arguments: tries.append(1) or take(*arguments)):
+        wait_for_tries(project, tries)
+    assert (project.waiting, broker.declare_queue("orders").depth) == (1, 0)
+
+
+@pytest.mark.slow
 def test_login_that_takes_longer_than_the_timeout_is_used(project, broker):
     project.send("orders", "a")
     relay = project.relay(broker.url, **SHORT_TIMEOUT | {"timeout": 0.1})
@@ -258,9 +319,63 @@ def test_publication_that_a_broker_releases_counts_as_sent(project, order):
 
 
 @pytest.mark.slow
-def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, monkeypatch):
-    now = [0.0]
-    monkeypatch.setattr("jmsish.app.clock.monotonic", lambda: now[0])
+@both_orders
+@pytest.mark.parametrize(
+    ("condition", "max_pause", "seconds", "is_set_aside"),
+    [
+        (NOT_FOUND, 600, 1, False),
+        (NOT_FOUND, 600, 60, True),
+        (INVALID_FIELD, 600, 60, True),
+        (RESOURCE_LIMIT_EXCEEDED, 600, 599, False),
+        (RESOURCE_LIMIT_EXCEEDED, 600, 600, True),
+        (RESOURCE_LIMIT_EXCEEDED, None, 1e6, False),
+        (None, 600, 600, True),
+    ],
+)
+def test_refused_row_is_set_aside_only_after_its_period(
+    project, now, order, condition, max_pause, seconds, is_set_aside
+):
+    project.send("orders", "a")
+    with ScriptedBroker(lambda send: Rejected(condition and AmqpError(condition))) as broker:
+        with project.relay(broker.url, order=order, max_pause=max_pause) as relay:
+            wait_for_tries(project, broker.received)
+            now[0] += seconds
+            wait_for_tries(project, broker.received)
+            assert bool(project.errors) == is_set_aside
+            assert is_set_aside or "cannot send from the outbox" in relay.health.problem
+
+
+@pytest.mark.slow
+@both_orders
+@pytest.mark.parametrize("condition", [NOT_FOUND, INVALID_FIELD])
+def test_refusal_that_has_ended_does_not_count_against_a_later_row(project, now, order, condition):
+    with ScriptedBroker() as broker, project.relay(broker.url, order=order):
+        for body in "ab":
+            broker.on_send = lambda send: Rejected(AmqpError(condition))
+            project.send("orders", body)
+            wait_for_tries(project, broker.received)
+            broker.on_send = lambda send: ACCEPTED
+            wait_for(lambda: project.waiting == 0)
+            now[0] += 3600
+    assert (broker.accepted, project.errors) == (["a", "b"], [])
+
+
+@pytest.mark.slow
+def test_row_that_only_waits_for_credit_is_never_set_aside(project, broker, now):
+    broker.declare_queue("orders", max_messages=1, overflow="block")
+    publish(broker, "orders", "filler")
+    project.send("orders", "a")
+    reads, relay = [], project.relay(broker.url, send_timeout=0.01, max_pause=1)
+    with intercept(relay, "read_rows", lambda read, *arguments: reads.append(1) or read(*arguments)):
+        wait_for_tries(project, reads)
+        now[0] += 3600
+        wait_for_tries(project, reads)
+        assert project.errors == []
+        assert take_bodies(broker.url, "orders", 2) == ["filler", "a"]
+
+
+@pytest.mark.slow
+def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, now):
     config = {"policy": {"auto_create": False}}
     project.send("orders", "a")
     with jmsish.EmbeddedBroker(name="restarted", config=config) as first, project.relay(first.url) as relay:

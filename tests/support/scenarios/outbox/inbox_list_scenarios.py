@@ -194,6 +194,17 @@ class ListScenarios:
         assert set(read_keys(project)) == {earlier, *(inbox_key(source, "s", f"ID:{name}", "c", None) for name in "ac")}
         assert caplog.text.count("according to a record that names no client ID") == 1
 
+    @pytest.mark.parametrize("size", [1, 2])
+    def test_claim_under_an_earlier_key_does_not_prove_a_repeat(self, project, broker, size):
+        url, source = f"{broker.url}?jms.clientID=c", "topic://orders"
+        insert_row(project, inbox_key(source, "s", "ID:a"), claim._TOKENS.start)
+        options = {"subscription": "s", "durable": True, "list_size": size, "list_wait": TIMEOUT}
+        worker, _ = create_store(project, url, source=source, **options)
+        with worker:
+            send(broker, "ab", source)
+            wait_for(lambda: worker.health.processed == 2)
+        assert project.effects == ["a", "b"]
+
     @pytest.mark.parametrize("keys", [{"c": None}, {}], ids=["missing", "raises"])
     def test_message_without_a_key_is_dead_lettered_alone(self, project, broker, keys):
         keys = keys | {"a": 1, "b": 2, "d": 1}
