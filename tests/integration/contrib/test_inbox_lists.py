@@ -5,7 +5,15 @@ from types import SimpleNamespace
 import pytest
 
 from jmsish.contrib.list_claim import ListClaim
-from tests.support.scenarios.outbox.inbox_list_scenarios import ListScenarios
+from tests.support.scenarios.outbox.inbox_list_scenarios import (
+    ListScenarios,
+    commit_on_driver,
+    create_store,
+    once,
+    replay,
+    store,
+)
+from tests.support.scenarios.outbox.inbox_scenarios import run_until
 
 
 @pytest.mark.slow
@@ -15,6 +23,31 @@ class TestLists(ListScenarios):
 
 class TestQuickly:
     test_repeats = ListScenarios.test_repeats_are_left_out_of_a_list_and_logged
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_early_commit_of_a_user_who_may_not_update_can_be_replayed(project, broker, monkeypatch, names):
+    """Such a user's claims look like records, so each must be deleted."""
+    monkeypatch.setattr("jmsish.contrib.inbox.may_update", lambda sql: False)
+    assert store(project, broker, names, commit_on_driver(project))[0].dead_lettered == len(names)
+    replay(broker, len(names))
+    assert run_until(create_store(project, broker.url)[0], len(names)).skipped == 0
+    assert store(project, broker, names)[0].skipped == len(names)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_records_of_a_user_who_may_not_update_outlast_a_lost_answer_to_the_commit(project, broker, monkeypatch, names):
+    def commit_and_fail(driver):
+        del project.engine.dialect.do_commit
+        driver.commit()
+        raise OSError("the answer was lost")
+
+    monkeypatch.setattr("jmsish.contrib.inbox.may_update", lambda sql: False)
+    arm = once(lambda context: setattr(project.engine.dialect, "do_commit", commit_and_fail))
+    health, _ = store(project, broker, names, arm, max_attempts=2)
+    assert (health.skipped, health.dead_lettered, project.effects) == (len(names), 0, list(names))
 
 
 def test_key_that_is_not_hexadecimal_never_becomes_part_of_a_statement():

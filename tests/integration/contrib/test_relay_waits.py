@@ -413,3 +413,16 @@ def test_only_repeated_decode_errors_prove_a_row_too_large(project, monkeypatch,
         wait_for(lambda: project.waiting == 0)
     assert bool(project.errors) == is_set_aside
     assert bool(broker.accepted) != is_set_aside
+
+
+@pytest.mark.slow
+@both_orders
+def test_failover_does_not_repeat_for_ever_a_row_that_ends_the_connection(project, order):
+    def close_or_accept(send):
+        return send.link.session.engine.close(AmqpError(DECODE_ERROR)) if send.body != "small" else ACCEPTED
+
+    project.send("orders", bytes(100_000), "small", properties={"JMSXGroupID": "g"})
+    with ScriptedBroker(close_or_accept) as broker:
+        with project.relay(f"failover:({broker.url})", order=order, profile="solace", resend_in_flight=True):
+            wait_for(lambda: project.waiting == 0)
+    assert (broker.accepted, len(project.errors)) == (["small"], 1)
