@@ -33,6 +33,8 @@ class ScriptedServiceBus(ScriptedBroker):
 
     def __init__(self, clock, has_transactions, targets=("invoices", "orders.dead")):
         self.orders = []
+        self.group = None
+        self.credit = 10_000
         self.stored = {target: [] for target in targets}
         self.answer = lambda message: ACCEPTED
         self._clock, self._has_transactions = clock, has_transactions
@@ -56,7 +58,7 @@ class ScriptedServiceBus(ScriptedBroker):
                     payload = encode_message(
                         header=Header(delivery_count=entry.deliveries),
                         annotations={"x-opt-locked-until": Timestamp(int(1000 * entry.locked_until))},
-                        properties=[f"ID:{entry.body}"],
+                        properties=[f"ID:{entry.body}", *[None] * 9, self.group],
                         body=(AMQP_VALUE, entry.body),
                     )
                     entry.holder = link.send(payload, context=entry)
@@ -86,7 +88,7 @@ class ScriptedServiceBus(ScriptedBroker):
             link.refuse(AmqpError("amqp:not-allowed", "transactions are not supported in the Basic tier"))
         elif isinstance(link.remote_target, Coordinator) or link.remote_target.address in self.stored:
             link.attach()
-            link.flow(10_000)
+            link.flow(self.credit)
         else:
             link.refuse(AmqpError("amqp:not-found", "The messaging entity could not be found."))
 

@@ -256,7 +256,73 @@ def test_suspects_of_two_listeners_are_not_held_together(site, app):
     assert (sorted(held), worker.health.failures) == (["in", "out"], 0)
 
 
+@pytest.mark.slow
+def test_other_unit_gives_its_unread_message_back_while_a_suspect_runs(site, app):
+    """The suspect's crash would count against that message."""
+    worker, queue = app.Worker(site.url, timeout=10 * TIMEOUT), site.broker.queue("in")
+    calls, are_busy = [], threading.Event()
+
+    @site.listen(worker, concurrency=2, prefetch=1, max_attempts=3)
+    def handle(body: str):
+        calls.append(body)
+        are_busy.wait(TIMEOUT)
+        wait_for(lambda: body != calls[0] or "suspect" in calls)
+        wait_for(lambda: body != "suspect" or (worker.health.processed, queue.acquired) == (3, 1))
+
+    site.send("suspect")
+    site.fail_deliveries(1)
+    with jmsish.connect(site.url) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        assert session.create_consumer("in", prefetch=0).receive(TIMEOUT)
+        site.send(*"abcd")
+        with worker:
+            wait_for(lambda: queue.acquired == 5)  # each unit runs one message, and has another unread
+            are_busy.set()
+            wait_for(lambda: worker.health.processed == 2)
+            session.close()
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 5)
+    assert worker.health.failures == 0
+
+
+@pytest.mark.slow
+def test_close_that_returns_the_messages_behind_a_suspect_excuses_no_crash(app):
+    with open_site("activemq") as site:
+        worker, attempts = app.Worker(site.url), {}
+
+        @site.listen(worker, prefetch=5)
+        def handle(body: str, context):
+            wait_for(lambda: body != "first" or site.broker.queue("in").acquired == 3)
+            attempts[body] = context.attempt
+
+        site.send("first", "suspect", "behind")
+        with jmsish.connect(site.url) as holder:
+            assert holder.create_session(transacted=True).create_consumer("in", prefetch=0).receive(TIMEOUT)
+            site.fail_deliveries(2)
+        run_until(worker, processed=3)
+    assert attempts["suspect"] == 3
+
+
 # Stalls
+
+
+@pytest.mark.slow
+def test_several_stalls_in_one_call_count_as_one_crash(site, app):
+    worker, attempts = app.Worker(site.relay_url), []
+
+    @site.listen(worker, max_deliveries=2)
+    def handle(message, context):
+        attempts.append(context.attempt)
+        if len(attempts) == 1:
+            call = worker._supervisor.units[0].reporter.call
+            for _ in range(2):
+                call.seen_at = stalled_at = call.seen_at - 3600  # as if the process had stood still
+                wait_for(lambda stalled_at=stalled_at: call.seen_at > stalled_at)
+            site.cut_and_wait(worker)
+
+    site.send("1")
+    with worker:
+        wait_for(lambda: worker.health.processed or worker.health.dead_lettered)
+    assert attempts == [1, 2]
 
 
 @pytest.fixture

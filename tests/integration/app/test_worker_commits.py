@@ -2,15 +2,17 @@
 
 import threading
 from contextlib import ExitStack, closing
+from time import sleep
 
 import pytest
 
 import jmsish
+from jmsish.sync.worker.receiver import Receiver
 from jmsish.testing import Harness, cut
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.relay import DOWN, UP, Relay
 from tests.support.scenarios.blame_scenarios import wait_until_heard
-from tests.support.scenarios.shared_commit_scenarios import begin_stop
+from tests.support.scenarios.shared_commit_scenarios import begin_stop, hold_commits
 from tests.support.worker_time import WorkerTime
 
 pytestmark = pytest.mark.slow
@@ -111,11 +113,25 @@ class TestUnconfirmedSend:
         assert take_bodies(broker.url, "in.dead") == ["a"]
         take(broker.url, "out", 0)
 
-    @pytest.mark.parametrize("profile", [TRANSACTED, ACKNOWLEDGING])
-    def test_stop_gives_the_message_back_without_repeating_the_send(self, app, broker, gate, profile):
+    def test_single_message_has_the_whole_timeout(self, app, broker, gate, monkeypatch):
+        for api in ("sync", "aio"):
+            monkeypatch.setattr(f"jmsish.{api}.worker.committer._BATCH_CONFIRM_SECONDS", 0)
+            monkeypatch.setattr(f"jmsish.{api}.worker.committer._STOP_POLL_SECONDS", 0.005)
+        worker = app.Worker(broker.url, profile=TRANSACTED, send_timeout=TIMEOUT)
+        calls = forward(worker, "gate", max_pause=0)
+        with worker:
+            with gate.freeze():
+                fill(broker, "a")
+                wait_for(lambda: calls)
+                sleep(0.1)  # the broker is slow, by more than a batch would allow
+            wait_for(lambda: worker.health.processed or worker.health.dead_lettered)
+        assert list_bodies(broker, "out") == ["a"]
+
+    @pytest.mark.parametrize(("profile", "max_pause"), [(TRANSACTED, None), (ACKNOWLEDGING, None), (ACKNOWLEDGING, 0)])
+    def test_stop_gives_the_message_back_without_repeating_the_send(self, app, broker, gate, profile, max_pause):
         with closing(Link(broker)) as link:
             worker = app.Worker(link.url, profile=profile, send_timeout=0.02)
-            forward(worker, "gate", max_attempts=1, max_pause=None)
+            forward(worker, "gate", max_attempts=1, max_pause=max_pause)
             with worker, gate.freeze():
                 fill(broker, ["the order"])
                 self.wait_until_blocked(worker)
@@ -180,7 +196,7 @@ class TestWithoutTransactions:
 
 
 @pytest.mark.parametrize("profile", ["jmsish", ACKNOWLEDGING])
-def test_send_to_a_requester_that_has_gone_keeps_the_other_output(app, broker, profile):
+def test_send_to_a_requester_that_has_gone_keeps_the_other_output(app, broker, profile, caplog):
     with jmsish.connect(broker.url) as connection:
         gone = connection.create_session().create_temporary_queue()
     worker = app.Worker(broker.url, profile=profile)
@@ -188,11 +204,12 @@ def test_send_to_a_requester_that_has_gone_keeps_the_other_output(app, broker, p
     fill(broker, "ab")
     run_until(worker, processed=2)
     assert take_bodies(broker.url, "out", 2) == calls == ["a", "b"]
+    assert caplog.text.count("could not reply") == 2
 
 
 @pytest.mark.parametrize("incident", ["lost connection", "deleted target"])
 def test_batch_whose_transaction_has_failed_is_not_taken_for_committed(worker, broker, incident):
-    observed = []
+    observed, failures = [], []
 
     def interfere_once(body, context):
         wait_for_unread(worker, 1 if calls == ["a"] else 0)
@@ -200,16 +217,113 @@ def test_batch_whose_transaction_has_failed_is_not_taken_for_committed(worker, b
             if incident == "lost connection":
                 cut_worker(worker)
             else:
-                broker.delete_queue("out", force=True)
-                wait_for(lambda: has_failed_transaction(worker))
+                broker.delete_queue("out")
+            failures.append(wait_for(lambda: has_failed_transaction(worker)))
             raise KeyError(body)
 
     calls = forward(worker, act=interfere_once, batch_size=2)
     worker.observer(lambda context, error: observed.append(context.message.body))
     fill(broker, "ab")
     run_until(worker, processed=2)
+    assert failures
     assert take_bodies(broker.url, "out", 2) == observed == ["a", "b"]
     take(broker.url, "in", 0)
+
+
+def test_send_that_fails_the_commit_is_judged_by_its_own_error(worker, broker):
+    """Nobody can receive this reply any more, so its refusal is no reason for a pause or a dead letter."""
+    broker.declare_exchange("gone", type="fanout", unroutable="reject")
+    forward(worker, act=lambda body, context: context.send(context.message.jms_reply_to, body), max_pause=0)
+    fill(broker, "a", reply_to="gone")
+    with worker:
+        wait_for(lambda: worker.health.processed or worker.health.dead_lettered)
+    assert worker.health.dead_lettered == 0
+    assert list_bodies(broker, "out") == ["a"]
+
+
+class TestCommitThatTakesItsMessagesBack:
+    """Each letter of a body is one send, and the target has room for six."""
+
+    @pytest.fixture
+    def broker(self, request):
+        with jmsish.EmbeddedBroker(profile=getattr(request, "param", "artemis")) as broker:
+            broker.declare_queue("out", max_messages=6)
+            yield broker
+
+    @staticmethod
+    def send_letters(body, context):
+        for letter in body[1:]:
+            context.send("out", letter)
+
+    @staticmethod
+    def list_consumers(worker):
+        """A queue can be set to end with its consumer, so a refusal must not replace these."""
+        return [unit._receiver.consumer for unit in worker._supervisor.units]
+
+    @pytest.mark.parametrize("broker", ["activemq"], indirect=True)
+    def test_others_of_the_batch_are_not_blamed_and_no_later_message_is_repeated(self, worker, broker):
+        def act(body, context):
+            self.send_letters(body, context)
+            if len(calls) == 4:
+                holder.close()  # its message comes just ahead of the redeliveries
+            wait_for_unread(worker, body in ("too large", "aa", "bb", "up", "dd", "ee", "ff"))
+
+        later = ["dd", "ee", "ff", "gg"]
+        calls = forward(worker, act=act, batch_size=4, max_pause=0)
+        worker.observer(lambda context, error: broker.queue("out").purge())
+        fill(broker, ["up", "too large", "aa", "bb", "cc", *later])
+        with jmsish.connect(broker.url) as holder:
+            assert holder.create_session(transacted=True).create_consumer("in", prefetch=0).receive(TIMEOUT)
+            with worker:
+                wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 9)
+        assert list_bodies(broker, "in.dead") == ["too large"]
+        assert [calls.count(body) for body in ("up", *later)] == [1] * 5
+
+    def test_refused_early_commit_keeps_the_consumer(self, worker, broker, monkeypatch, caplog):
+        for name in ("_MIN_FILL_SECONDS", "_MAX_FILL_SECONDS"):
+            monkeypatch.setattr(f"jmsish.app.batching.{name}", TIMEOUT)
+
+        def act(body, context):
+            self.send_letters(body, context)
+            wait_for_unread(worker, 2 if body == "a" else 0)
+            wait_for(lambda: body != "b" or "a commit did not succeed" in caplog.text)
+
+        forward(worker, act=act, batch_size="auto", prefetch=5, max_pause=0)
+        with worker:
+            consumers = self.list_consumers(worker)
+            fill(broker, ["a", "too large", "b"])  # The batches have 1 and 2 messages.
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 3)
+            assert self.list_consumers(worker) == consumers
+        assert list_bodies(broker, "out") == ["a", "b"]
+
+    def test_redelivery_that_overtakes_the_refusal_of_a_shared_commit_is_no_crash(self, broker, monkeypatch):
+        worker, commit = jmsish.Worker(broker.url), Receiver.commit
+        batches = hold_commits(monkeypatch, lambda tickets: len(tickets) == 2)
+
+        def report_refusal_late(receiver, *arguments):
+            try:
+                return commit(receiver, *arguments)
+            except jmsish.TransactionRolledBackError:
+                wait_for(lambda: len(batches) > 1 or receiver._distributor._exclusive or worker.health.dead_lettered)
+                take(broker.url, "empty", 0)  # some round trips, during which the unit can act on the redelivery
+                raise
+
+        monkeypatch.setattr(Receiver, "commit", report_refusal_late)
+        forward(worker, act=self.send_letters, concurrency=2, batch_size="shared", max_deliveries=1)
+        with worker:
+            consumers = self.list_consumers(worker)
+            fill(broker, ["a", "too large"])
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
+            assert self.list_consumers(worker) == consumers
+        assert list_bodies(broker, "in.dead") == ["too large"]
+
+
+def test_observer_cannot_send_even_if_no_handler_has_seen_the_message(worker, broker, caplog):
+    forward(worker, type="order")
+    worker.observer(lambda context, error: context.send("out", "would never be sent"))
+    fill(broker, "a")
+    run_until(worker, dead_lettered=1)
+    assert "cannot send after the handler has returned" in caplog.text
 
 
 def test_backoff_outlasts_a_lost_connection_and_only_the_redelivery_is_tried(worker, broker):

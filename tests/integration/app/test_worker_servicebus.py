@@ -6,6 +6,7 @@ import pytest
 
 import jmsish
 from jmsish.codec.states import ACCEPTED, AmqpError, Rejected
+from jmsish.testing import cut
 from tests.support.app import wait_for
 from tests.support.scripted_servicebus import LOCK_SECONDS, ScriptedServiceBus
 
@@ -142,9 +143,78 @@ def test_throttling_is_a_pause(service, worker, error):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("service", [False], indirect=True)
+@pytest.mark.parametrize(
+    ("incident", "dead"), [(None, 0), ("lost lock", 0), ("deleted target", 6), ("forbidden target", 6)]
+)
+def test_send_whose_session_ends_is_repeated_alone_before_it_is_blamed(service, worker, clock, incident, dead):
+    """Without transactions, all units send on one session, so any of them can be the cause."""
+    post, bodies = service._post, list("123456")  # more than there are spare sessions
+
+    def end_session(link, delivery):
+        if link.remote_target.address != "invoices":
+            return post(link, delivery)
+        if incident != "forbidden target":
+            service._post = post
+        if incident == "lost lock":
+            clock.advance(LOCK_SECONDS + 1)
+        elif incident == "deleted target":
+            del service.stored["invoices"]
+        link.session.end(AmqpError("amqp:unauthorized-access"))
+
+    service._post = end_session
+    worker.listener("orders", max_attempts=1, prefetch=0)(
+        lambda message, context: context.send("invoices", message.body)
+    )
+    service.add(*bodies)
+    with worker:
+        wait_for(lambda: not service.orders)
+    assert sorted(each.body for stored in service.stored.values() for each in stored) == bodies
+    assert len(service.stored["orders.dead"]) == dead
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("service", [True], indirect=True)
+def test_commit_that_is_lost_before_it_is_sent_is_no_refusal(app, service, clock):
+    worker = app.Worker(f"failover:({service.url})", profile="servicebus", clock=clock)
+    worker.listener("orders", max_pause=0, prefetch=0)(lambda message, context: context.send("invoices", message.body))
+    service.credit = 1  # for the declare, but not for the commit
+    service.add("1")
+    with worker:
+        wait_for(lambda: sum(map(len, service._work.values())) == 2)  # the send and the acknowledgement
+        service.credit = 100
+        cut(getattr(worker, "_target", worker))
+        let_locks_expire(service, clock)
+        wait_for(lambda: not service.orders)
+    assert read_invoices(service) == ["1"]
+
+
+@pytest.mark.slow
+def test_refused_send_is_not_overtaken_by_the_next_message(service, worker):
+    answers = [ACCEPTED, ACCEPTED, *[Rejected(AmqpError("amqp:not-allowed"))] * 2]
+    service.answer = lambda message: answers.pop()
+    worker.listener("orders", backoff=0)(lambda message, context: context.send("invoices", message.body))
+    service.add("1", "2")
+    with worker:
+        wait_for(lambda: "2" in read_invoices(service))
+    assert read_invoices(service) == ["1", "2"]
+
+
+@pytest.mark.slow
+def test_throttled_dead_letter_does_not_wait_for_the_lock_to_expire(service, worker):
+    answers = [ACCEPTED, *[Rejected(AmqpError("com.microsoft:server-busy"))] * 3]
+    service.answer = lambda message: answers.pop()
+    worker.listener("orders", dead_letter_on=KeyError, backoff=0, max_backoff=0)(lambda message: {}["price"])
+    service.add("bad")
+    with worker:
+        wait_for(lambda: service.stored["orders.dead"])
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("concurrency", [1, 3])
 def test_missing_dead_letter_queue_is_announced_and_holds_up_nothing(service, worker, clock, concurrency, caplog):
     del service.stored["orders.dead"]
+    service.group = "customer"
 
     @worker.listener("orders", concurrency=concurrency, max_attempts=1)
     def bill(order: str, context):
