@@ -44,7 +44,9 @@ def add_arguments(parser):
 def run(options):
     print(f"{report.machine()}; median (minimum–maximum) of {options.repeat} runs")
     clients = ["jmsish", "asyncio", "qpid-jms"]
-    settings = argparse.Namespace(clients=clients, baseline=options.baseline, profile=None, profile_broker=False)
+    settings = argparse.Namespace(
+        clients=clients, baseline=options.baseline, delay=0, profile=None, profile_broker=False
+    )
     with ExitStack() as stack:
         try:
             results = measure(list(rates.start_contenders(stack, options.at, settings)), options)
