@@ -25,6 +25,12 @@ def set_min_uptime(monkeypatch, seconds):
     monkeypatch.setattr("jmsish.app.flapping.MIN_UPTIME_SECONDS", seconds)
 
 
+def stop_clock(monkeypatch):
+    """Keep a wait from shrinking before a unit begins it."""
+    for api in ("sync", "aio"):
+        monkeypatch.setattr(f"jmsish.{api}.worker.unit.monotonic", itertools.count(0, 1e-9).__next__)
+
+
 def lose_connection(worker, delays):
     """Cut the connection of an idle worker, and wait until it is idle again."""
     supervisor, count = worker._supervisor, len(delays)
@@ -35,14 +41,15 @@ def lose_connection(worker, delays):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("template", ["{}", "failover:({})"])
-def test_wait_grows_up_to_its_maximum_while_connections_die_young(app, broker, delays, template):
+def test_wait_grows_up_to_its_maximum_while_connections_die_young(app, broker, delays, template, monkeypatch):
+    stop_clock(monkeypatch)
     worker = app.Worker(template.format(broker.url))
     worker.listener("in")(lambda message: None)
     with worker:
         for _ in range(8):
             lose_connection(worker, delays)
     assert delays[0] == 0.1
-    assert min(sorted(delays)[-2:]) > 2
+    assert min(sorted(delays)[-2:]) > 2.499
     assert max(delays) <= 5
 
 
@@ -81,8 +88,7 @@ def test_listener_that_would_miss_messages_does_not_back_off(worker, delays):
 @pytest.mark.slow
 def test_units_wait_for_the_same_moment(app, broker, jms, delays, monkeypatch):
     """Artemis would tie every group to the units that come first."""
-    for api in ("sync", "aio"):  # With the clock at rest, equal waits end together.
-        monkeypatch.setattr(f"jmsish.{api}.worker.unit.monotonic", itertools.count(0, 1e-9).__next__)
+    stop_clock(monkeypatch)
     worker = app.Worker(broker.url)
     worker.listener("in", concurrency=4)(lambda message: None)
     with worker:
