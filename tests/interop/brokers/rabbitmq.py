@@ -182,6 +182,15 @@ class RabbitMQ(_Node):
         assert response.status < 300, f"{method} {path}: {response.status} {content!r}"
         return json.loads(content) if content else None
 
+    @contextmanager
+    def pause_leader(self, queue: str) -> Iterator[None]:
+        """Suspend the process that leads a quorum queue on this node, so that its commands wait as on a slow disk."""
+        self.control("eval", f"sys:suspend('%2F_{queue}').")
+        try:
+            yield
+        finally:
+            self.control("eval", f"sys:resume('%2F_{queue}').")
+
     def join_cluster(self) -> None:
         self.control("join_cluster", self._seed.node_name)
 
