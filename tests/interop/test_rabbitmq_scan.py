@@ -67,6 +67,18 @@ class TestRealQueues(Real, ScanFixtures):
             assert run("browse", queue, "-n", str(shown))[0] == bodies[:shown]
         assert drain_queue(url, queue, count) == bodies
 
+    @pytest.mark.parametrize("command", ["receive", "move", *slow("move --window 20")])
+    def test_taking_some_after_a_browse_keeps_the_order_of_the_rest(self, server, url, run, queue, command):
+        """A quorum queue would put prefetched messages behind all that the browse has returned."""
+        bodies = [str(number) for number in range(100)]
+        fill(url, queue, bodies)
+        run("browse", queue)
+        verb, *options = command.split()
+        target = [server.create_queue().name] if verb == "move" else []
+        for count in ("50", "7"):
+            run(verb, queue, *target, "-n", count, *options)
+        assert drain_queue(url, queue, 43) == bodies[57:]
+
     @pytest.mark.slow
     def test_selecting_keeps_the_order_of_the_rest(self, server, url, run, queue):
         send(url, queue, range(100))
