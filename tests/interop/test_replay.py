@@ -154,3 +154,17 @@ def test_core_client_reads_a_forwarded_message_that_was_compressed(server, conne
     with core_client(server, "compress", source, target) as java:
         assert forward_one(connection, source, target).properties["_AMQ_LARGE_COMPRESSED"]
         assert java.wait(TIMEOUT) == 0
+
+
+@on_brokers(*slow("artemis"))
+def test_replayed_letter_of_a_core_client_keeps_its_inbox_key(server, url, connection, queue):
+    assert core_client(server, "send", queue.name).wait(TIMEOUT) == 0
+    with connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT) as session:
+        message = session.create_consumer(queue).receive(TIMEOUT)
+        message.set_int_property("JMS_AMQP_ACK_TYPE", 2)  # rejected
+        message.acknowledge()
+    selector, session = f"test = '{queue.name}'", connection.create_session()
+    wait_until(lambda: list(session.create_browser("DLQ", selector)), "the dead letter")
+    assert main(["move", url, "DLQ", "--selector", selector]) == 0
+    (replayed,) = take(url, queue, 1)
+    assert replayed.properties["jmsish_original_message_id"] == message.jms_message_id

@@ -11,7 +11,9 @@ from urllib.parse import urlsplit
 import pytest
 
 import jmsish
+from jmsish.cli.main import main
 from tests.interop import fetch
+from tests.interop.support import wait_until
 
 TIMEOUT = 20.0
 TEXTS = {"plain": "order 7", "empty": "", "unicode": "Grüße, 世界, 🎉", "lines": "one\ntwo\n\n", "long": "ä" * 70_000}
@@ -117,3 +119,18 @@ def test_bytes_to_stomp(binary: Peer, session: jmsish.Session, name: str, case: 
     session.create_producer(session.create_queue(name)).send(BINARIES[case])
     frame = binary.receive(name)
     assert (frame.body or b"") == BINARIES[case]
+
+
+def test_dead_letter_from_stomp_is_replayed(artemis: str, text_peer: Peer, session: jmsish.Session, name: str) -> None:
+    """Artemis records the origin of such a message in properties, and not in annotations."""
+    text_peer.send(name, "order 7", test=name)
+    with jmsish.connect(artemis) as connection:
+        failing = connection.create_session(transacted=True)
+        consumer = failing.create_consumer(name)
+        for _ in range(10):  # the default of max-delivery-attempts
+            assert consumer.receive(TIMEOUT).body == "order 7"
+            failing.rollback()
+    selector = f"test = '{name}'"
+    wait_until(lambda: list(session.create_browser("DLQ", selector)), "the dead letter")
+    assert main(["move", artemis, "DLQ", "--selector", selector]) == 0
+    assert receive(session, name).body == "order 7"

@@ -129,6 +129,31 @@ def test_workers_record_outranks_an_earlier_one_of_the_broker(broker, connection
     assert run("move", broker.url, "mail.dead") == f"1 to queue://{MAIL}\n"
 
 
+ARTEMIS_RECORD = {"_AMQ_ORIG_ADDRESS": "orders", "_AMQ_ORIG_QUEUE": "orders"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("queue", "workers_record", "origin"),
+    [
+        ("DLQ", {}, "orders"),
+        ("DLQ.orders", {}, "orders"),
+        ("ExpiryQueue", {}, "orders"),
+        ("DLQ", {"jmsish_original_destination": "queue://repairs"}, "repairs"),
+    ],
+)
+def test_properties_of_artemis_are_the_origin_of_last_resort(broker, connection, run, queue, workers_record, origin):
+    broker.declare_queue(origin)
+    connection.create_session().create_producer(queue).send("order", properties=ARTEMIS_RECORD | workers_record)
+    assert run("move", broker.url, queue) == f"1 to queue://{origin}\n"
+
+
+@pytest.mark.slow
+def test_properties_of_a_divert_are_no_origin(broker, connection, run_failing):
+    connection.create_session().create_producer("audit").send("order", properties=ARTEMIS_RECORD)
+    assert "is unknown; give TO" in run_failing("move", broker.url, "audit")[1]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("origin", ["queue://", "topic://", "orders", 7])
 def test_invalid_record_is_no_origin(broker, connection, run_failing, origin):
