@@ -2,7 +2,9 @@
 
 import io
 import os
+import socket
 import sys
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +12,7 @@ import pytest
 import jmsish
 from jmsish.cli.main import main
 from tests.support.cli.commands import bodies
+from tests.support.relay import DOWN, Relay
 
 
 @pytest.mark.slow
@@ -87,6 +90,29 @@ def test_error_names_the_line_and_the_messages_already_sent(broker, run_failing,
     assert status == 1 and "line 4" in error
     assert bodies(broker, "q") == ["a"] * sent
     assert f"first {sent} messages were already sent" in error if sent else "already sent" not in error
+    assert "may have arrived" not in error
+
+
+class AnswerDropper(Relay):
+    """Passes the message "third" on to the broker, and ends the connection in place of the answer."""
+
+    is_armed = False
+
+    def relay(self, source, sink, direction):
+        while (data := source.recv(65536)) and not (direction == DOWN and self.is_armed):
+            self.is_armed = self.is_armed or b"third" in data
+            sink.sendall(data)
+        sink.shutdown(socket.SHUT_WR)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("--header", "delivery-mode=non-persistent")])
+def test_error_says_that_an_unconfirmed_line_may_have_arrived(broker, run_failing, options):
+    with closing(AnswerDropper(("127.0.0.1", broker.listen().port))) as relay:
+        _, error = run_failing("send", relay.url, "q", *options, stdin=b"first\nsecond\nthird\nfourth\n")
+    assert "line 3" in error
+    assert "this message may have arrived; the first 2 messages were already sent" in error
+    assert bodies(broker, "q") == ["first", "second", "third"]
 
 
 def test_message_argument_keeps_its_final_newline(broker, run):
