@@ -31,8 +31,8 @@ async def lose_send(api, connection, producer):
     assert isinstance(await sending, jmsish.ConnectionLostError)
 
 
-@pytest.mark.parametrize("target", ["connection", "session", "producer"])
-async def test_close_does_not_wait_for_the_report_of_an_error_that_a_send_has_raised(api, target):
+@pytest.mark.parametrize("target", [pytest.param("connection", marks=pytest.mark.slow), "session", "producer"])
+async def test_close_is_not_stalled_by_the_report_of_an_error_that_a_send_has_raised(api, target):
     log = api.log()
     connection, session, producer = await open_service(api, log)
     await lose_send(api, connection, producer)
@@ -42,10 +42,17 @@ async def test_close_does_not_wait_for_the_report_of_an_error_that_a_send_has_ra
     await connection.close()
 
 
-async def test_close_waits_for_the_report_of_an_error_that_no_call_has_raised(api):
+@pytest.mark.parametrize("is_raised", [False, True])
+async def test_connection_close_waits_for_the_report(api, monkeypatch, is_raised):
+    """The program may end after the close, which would cut off an alert."""
+    if is_raised:  # A slow machine could outlast the short wait.
+        monkeypatch.setattr("jmsish._api.deadline._REPEATED_REPORT_SECONDS", 300)
     log = api.log()
-    connection, _, _ = await open_service(api, log)
-    api.cut(connection)
+    connection, _, producer = await open_service(api, log)
+    if is_raised:
+        await lose_send(api, connection, producer)
+    else:
+        api.cut(connection)
     await log.wait_for("reporting")
 
     async def close():
