@@ -241,3 +241,28 @@ async def test_receive_validates_its_timeout_while_a_message_is_prefetched(api, 
         await consumer.receive(timeout)
 
     assert (await consumer.receive()).body == "kept"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("api", ["aio-tcp"], indirect=True)
+@pytest.mark.parametrize("subject", ["connect", "connection", "session", "consumer"])
+@pytest.mark.parametrize("is_cancelled", [True, False])
+async def test_timeout_of_a_blocks_close_does_not_replace_a_cancellation(api, network, caplog, subject, is_cancelled):
+    """A reconnect loop would catch the timeout, and go on."""
+    connection = await api.connect(network.url)
+    session = await connection.create_session()
+    consumer = await session.create_consumer("orders")
+    blocks = {"connect": aio.connect(network.url), "connection": connection, "session": session, "consumer": consumer}
+
+    async def work():
+        async with blocks[subject] as opened:
+            network.mute()
+            shorten(opened if subject == "connect" else connection, "close_timeout")
+            if is_cancelled:
+                asyncio.current_task().cancel()
+                await asyncio.Event().wait()
+
+    with pytest.raises(asyncio.CancelledError if is_cancelled else OperationTimeoutError):
+        await asyncio.create_task(work())
+    assert ("the close after a cancellation failed" in caplog.text) == is_cancelled
+    network.cut()
