@@ -285,6 +285,43 @@ async def test_once(jms_aio_harness):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("plugin, mark", [("pytest_asyncio.plugin", "asyncio"), ("anyio.pytest_plugin", "anyio")])
+def test_async_worker_stops_before_other_fixtures_are_torn_down(run, monkeypatch, plugin, mark):
+    pytest.importorskip(plugin)
+    monkeypatch.setattr("jmsish.testing.harness._TEARDOWN_SECONDS", 60)  # for a slow machine
+    source = f"""
+events = []
+
+@pytest.fixture
+def anyio_backend():
+    return "asyncio"
+
+@pytest.fixture
+def bank():
+    yield
+    events.append("torn down")
+
+@pytest.mark.{mark}
+async def test_short_list_waits(jms_aio_harness, bank):
+    worker = jmsish.aio.Worker()
+
+    @worker.listener("orders", list_size=10, list_wait=5)
+    async def handle(orders: list[str]):
+        events.append("handled")
+
+    await jms_aio_harness.start(worker)
+    await jms_aio_harness.send("orders", "a")
+    await jms_aio_harness.wait_until_idle()
+    assert events == []
+
+def test_order_of_events():
+    assert events == ["handled", "torn down"]
+"""
+    options = ["-o", "asyncio_default_fixture_loop_scope=function"] if mark == "asyncio" else []
+    run(source, "-p", plugin, *options).assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
 def test_session_of_an_async_test_meets_no_fault(run):
     pytest.importorskip("pytest_asyncio")
     source = """
