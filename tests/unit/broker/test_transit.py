@@ -165,6 +165,22 @@ def test_uploads_wait_for_a_slow_disk_instead_of_being_rejected(stored, trusted)
     assert [upload.answers for upload in uploads] == [[ACCEPTED]] * 4
 
 
+@pytest.mark.slow
+def test_low_max_memory_bounds_the_uploads_that_wait_for_the_disk(stored):
+    stored.broker.memory.__init__(20 * MIB, 3000 * MIB)
+    uploads = [Upload(stored) for _ in range(8)]
+    stored.sync_held = True
+    for _ in range(60):
+        for upload in uploads:
+            upload.advance()
+    assert 6 * MIB < stored.broker.store.unsynced_bytes < 20 * MIB
+    stored.sync_held = False
+    for _ in range(60):
+        for upload in uploads:
+            upload.advance()
+    assert [upload.answers for upload in uploads] == [[ACCEPTED]] * 8
+
+
 def slow_receivers(world, count):
     """Return receivers of one large message each, which read nothing until their peers join the world again."""
     for _ in range(count):
