@@ -104,7 +104,7 @@ def test_list_shows_connection_names(run: Run, config) -> None:
 
 
 def test_long_connection_name_is_cut(broker: jmsish.EmbeddedBroker, run: Run) -> None:
-    with jmsish.connect(broker.url, connection_name="x" + "é" * 500, vhost="v" * 80):
+    with jmsish.connect(broker.url, connection_name="x" + "é" * 500, vhost="v" * 40):
         listed = json.loads(run("list", broker.url, "x*", "--connections", "--json"))
     assert listed["connection_name"] == "x" + "é" * 49
 
