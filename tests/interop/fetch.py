@@ -20,11 +20,11 @@ QPID_JMS = "2.10.0"
 ARTEMIS = os.environ.get("JMSISH_ARTEMIS") or "2.56.0"
 BROKER_J = os.environ.get("JMSISH_BROKER_J") or "9.2.1"
 CLASSIC = os.environ.get("JMSISH_CLASSIC") or "6.1.6"
-OTHER_RELEASES = any(os.environ.get(f"JMSISH_{name}") for name in ("ARTEMIS", "BROKER_J", "CLASSIC"))
+RABBITMQ = os.environ.get("JMSISH_RABBITMQ") or "4.2.5"
+OTHER_RELEASES = any(os.environ.get(f"JMSISH_{name}") for name in ("ARTEMIS", "BROKER_J", "CLASSIC", "RABBITMQ"))
 # Maven mirrors can lack parts of the newest releases, so these parts come from earlier ones.
 ARTEMIS_DISTRIBUTION = {"2.58.0": "2.56.0"}.get(ARTEMIS, ARTEMIS)
 KAHADB = {"6.4.0": "6.3.3"}.get(CLASSIC, CLASSIC)
-RABBITMQ = "4.2.5"
 SPRING = "6.2.8"
 GO_AMQP = "github.com/Azure/go-amqp"
 GO_AMQP_VERSION = "v1.7.0"
