@@ -1,4 +1,4 @@
-"""The broker settings that `jmsish doctor` names, by profile. The manual's page on brokers lists the same."""
+"""The broker settings that `jmsish doctor` names, by profile. The manual's pages on brokers have all of them."""
 
 from __future__ import annotations
 
@@ -24,12 +24,21 @@ ADVICE = {
 }
 """The setting to look at, by profile, trial and result."""
 
+_MORE = 'the manual has more, under "Settings to make" on its page'
+
 UNCHECKED = {
-    "activemq": "strictOrderDispatch (order after a restart); transport.tcpNoDelay=true (fast commits); "
-    "maxPageSize (selectors and groups behind a backlog); sendFailIfNoSpace and advisorySupport (queue limits)",
-    "artemis": "address-full-policy (queue limits); a grouping-handler (message groups in a cluster)",
-    "broker-j": "overflowPolicy (queue limits); alternateBinding and maximumDeliveryAttempts (dead letters)",
-    "rabbitmq": "x-dead-letter-exchange on every quorum queue; x-overflow=reject-publish with a length limit",
+    "activemq": "strictOrderDispatch (order after a restart) and maxPageSize (selectors and groups behind a backlog), "
+    "in every policyEntry; a heap for that many messages of each queue; transport.tcpNoDelay=true (fast commits); "
+    f'sendFailIfNoSpace and advisorySupport (queue limits); {_MORE} "ActiveMQ Classic"',
+    "artemis": "a dead-letter-address for every address; no redelivery-delay (order after a rollback); "
+    "address-full-policy (queue limits); exclusive queues (message groups across processes); "
+    f'a grouping-handler (message groups in a cluster); {_MORE} "Artemis"',
+    "broker-j": "overflowPolicy (queue limits); alternateBinding and maximumDeliveryAttempts (dead letters); "
+    'messageGroupType (message groups); the manual has more, under "Qpid Broker-J" on its page "Supported brokers"',
+    "dispatch": "link routes, also for $coordinator; maxFrameSize on the router's connector, and prefetch=1 in the "
+    f'client (messages above 16 KiB); the broker\'s profile in the client; {_MORE} "Routers"',
+    "rabbitmq": "x-dead-letter-exchange on every quorum queue; x-overflow=reject-publish with a length limit; "
+    f'{_MORE} "RabbitMQ"',
     "servicebus": "the lock duration (a rolled-back message stays locked, so later ones overtake it; "
     "an expired lock can repeat a transaction's sends)",
 }

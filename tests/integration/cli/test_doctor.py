@@ -113,6 +113,18 @@ def test_service_bus_gets_a_note_on_locks_and_keeps_no_message(doctor):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("profile", "setting"),
+    [("artemis", "dead-letter-address"), ("activemq", "every policyEntry"), ("dispatch", "prefetch=1")],
+)
+def test_names_the_settings_that_no_trial_can_observe(doctor, broker, profile, setting):
+    broker.declare_queue("scratch")
+    _, findings, _ = doctor(broker.url, "--queue", "scratch", "--option", f"profile={profile}")
+    assert setting in findings["settings"]["detail"]
+    assert "the manual has more" in findings["settings"]["detail"]
+
+
+@pytest.mark.slow
 def test_fails_if_nothing_can_be_sent(doctor):
     with jmsish.EmbeddedBroker(config={"policy": {"auto_create": False}}) as broker:
         status, findings, report = doctor(broker.url)
