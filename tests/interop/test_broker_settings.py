@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import time
 
@@ -15,6 +16,7 @@ from tests.interop import fetch
 from tests.interop.brokers import Artemis
 from tests.interop.brokers.dispatch import Dispatch
 from tests.interop.support import PEERS, TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, wait_until
+from tests.support.docs.pages import read
 
 
 @pytest.fixture
@@ -142,6 +144,33 @@ def test_doctor_names_the_disk_limit_of_artemis(tmp_path, doctor):
         findings = doctor(server.url)
     assert set(findings) == {"send"}
     assert "max-disk-usage" in findings["send"]["advice"]
+
+
+class ArtemisWithSafeguard(Artemis):
+    """Artemis with the manual's two fragments for sends without a route, each where the page puts it."""
+
+    def configure(self):
+        super().configure()
+        section = read("docs/brokers/artemis.md").partition("\n## Settings to make")[2].partition("\n## ")[0]
+        (safeguard,) = re.findall(r"`(<send-to-dla-on-no-route>.*?)`", section)
+        (exception,) = re.findall(r"```xml\n(.*?)```", section, re.DOTALL)
+        config = self.folder / "instance/etc/broker.xml"
+        config.write_text(
+            config.read_text()
+            .replace('<address-setting match="#">', f'<address-setting match="#">{safeguard}')
+            .replace("<address-settings>", f"<address-settings>{exception}")
+        )
+
+
+@pytest.mark.slow
+def test_safeguard_of_artemis_keeps_unrouted_sends_but_no_notifications(tmp_path):
+    with ArtemisWithSafeguard(tmp_path) as server:
+        # Artemis sends notifications of these connections and of the consumer.
+        queue = server.create_queue()
+        fill(server.url, queue, ["routed"])
+        assert drain_queue(server.url, queue, 1) == ["routed"]
+        fill(server.url, jmsish.Topic("unheard"), ["unrouted"])
+        assert drain_queue(server.url, jmsish.Queue("DLQ"), 1) == ["unrouted"]
 
 
 @pytest.mark.parametrize(
