@@ -34,6 +34,11 @@ def slow(*names):
     return [pytest.param(name, marks=pytest.mark.slow) for name in names]
 
 
+def select_seeds(variable, *, quick, default):
+    """Return as many seeds as the environment variable says, of which all but the first `quick` are slow."""
+    return [*range(quick), *slow(*range(quick, int(os.environ.get(variable, default))))]
+
+
 def not_with(settings):
     """Skip a test of what a particular setting does, if JMSISH_SETTINGS has this value and so changes that setting."""
     return pytest.mark.skipif(settings == SETTINGS, reason=f"JMSISH_SETTINGS={settings}")

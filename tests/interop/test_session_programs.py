@@ -3,7 +3,6 @@
 `JMSISH_PROGRAM_SEEDS` sets how many run with `JMSISH_INTEROP=all`.
 """
 
-import os
 import queue
 import random
 import uuid
@@ -13,11 +12,10 @@ from contextlib import ExitStack
 import pytest
 
 import jmsish
-from tests.interop.support import TIMEOUT, fill, not_with, on_brokers, retry_client_id, slow
+from tests.interop.support import TIMEOUT, fill, not_with, on_brokers, retry_client_id, select_seeds
 from tests.support.live_sender import LiveSender
 
-QUICK = 3
-SEEDS = [*range(QUICK), *slow(*range(QUICK, int(os.environ.get("JMSISH_PROGRAM_SEEDS", 30))))]
+SEEDS = select_seeds("JMSISH_PROGRAM_SEEDS", quick=3, default=30)
 STEPS = {"feed": 3, "send": 2, "receive": 8, "poll": 4, "commit": 3, "fail": 3, "reopen": 1, "reconnect": 1}
 LIVE_STEPS = STEPS | {"feed": 0, "receive": 16}
 """A live sender feeds only a nearly empty queue, while the program goes on."""
