@@ -75,7 +75,8 @@ def choose_worker(plan, choose):
         return overlap_handlers(plan, min(plan.size, 40))
     listener = choose(LISTENERS)
     if "list_size" in listener:
-        return replace(plan, listener=listener, prefetch=None)
+        # A list needs a prefetch of at least its size, and its handler can send only under the inbox.
+        return replace(plan, listener=listener, prefetch=None, sends=None)
     return replace(plan, listener=listener)
 
 
