@@ -16,6 +16,7 @@ from jmsish import AcknowledgeMode
 from tests.interop.brokers import rabbitmq_cluster
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, slow, wait_until
 from tests.support.app import blocking_api, take
+from tests.support.engine.markers import needs_proton
 
 BODIES = [str(number) for number in range(100)]
 
@@ -50,6 +51,20 @@ def test_close_beside_a_paused_leader_repeats_nothing(server, connection, queue,
         closing = pool.submit({"connection": connection, "session": session}[closed].close)
     closing.result()
     assert list_remaining(server.url, queue) == ["marker"]
+
+
+@on_brokers(*slow("rabbitmq:quorum"))
+@pytest.mark.parametrize("engine", ["native", pytest.param("proton", marks=needs_proton)])
+def test_session_can_begin_while_another_waits_for_its_queue(server, queue, engine):
+    """RabbitMQ would ignore a begin on the channel of the waiting session."""
+    fill(server.url, queue, ["order"])
+    with jmsish.connect(server.url, engine=engine, close_timeout=3) as connection:
+        session = connection.create_session()
+        assert session.create_consumer(queue, prefetch=0).receive(TIMEOUT).body == "order"
+        with server.pause_leader(queue.name):
+            with pytest.raises(jmsish.OperationTimeoutError):
+                session.close()
+            connection.create_session().create_producer(server.create_queue()).send("invoice")
 
 
 @contextmanager

@@ -106,6 +106,39 @@ def test_session_above_the_announced_limit_is_left_to_the_engine():
     assert peer.engine.error is None
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_channel_is_reused_only_after_the_peers_end(seed):
+    """RabbitMQ ignores a begin on the channel of a session that it is still ending."""
+    pair, choose = Pair().open(), random.Random(seed).choice
+    sessions, ending = [], []
+    for _ in range(100):
+        step = choose(["begin", "begin", "end", "respond"])
+        if step == "end" and sessions:
+            sessions.remove(ends := choose(sessions))
+            ending.append(ends)
+            ends[seed % 2].end()
+        elif step == "respond" and ending:
+            ending.remove(ends := choose(ending))
+            ends[1 - seed % 2].end()
+        else:
+            session, other = pair.begin()
+            for side, channel in enumerate((other.remote_channel, session.remote_channel)):
+                # One side's channel is the other side's remote channel.
+                assert channel not in [ends[1 - side].remote_channel for ends in ending if ends[side].local_closed]
+            sessions.append((session, other))
+        pair.pump()
+        pair.client.take_events()
+        pair.server.take_events()
+    assert (pair.client.error, pair.server.error) == (None, None)
+
+
+def test_channel_of_an_unanswered_begin_is_not_reused_either():
+    peer = RawPeer(server=False).open()
+    peer.engine.begin().end()
+    peer.engine.begin()
+    assert [(frame.name, frame.channel) for frame in peer.read()] == [("begin", 0), ("end", 0), ("begin", 1)]
+
+
 def test_frame_that_proton_rejects_closes_the_connection():
     peer = RawPeer(channel_max=0xFFFF).open()
     [close] = peer.send("begin", 40_000, next_outgoing_id=0, incoming_window=1, outgoing_window=1)
