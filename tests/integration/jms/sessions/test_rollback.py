@@ -166,6 +166,17 @@ async def test_interleaved_consumers_closed_before_rollback(api: Api) -> None:
     await env.session.commit()
 
 
+async def test_rolled_back_message_of_a_closed_consumer_precedes_what_its_successor_has_prefetched(api: Api) -> None:
+    env = await create_env(api, "transacted", numbered(1, 3))
+    first = await env.consumer()
+    await expect(first, "m1")
+    await first.close()
+    successor = await env.consumer()
+    await env.queue.wait_prefetched(3)
+    await env.session.rollback()
+    await expect(successor, "m1[R2] m2 m3 none")
+
+
 async def test_rollback_releases_for_closed_consumers(api: Api) -> None:
     sequence = numbered(1, 30)
     env = await create_env(api, "transacted")
