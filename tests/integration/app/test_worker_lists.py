@@ -246,13 +246,21 @@ def test_time_limit_covers_one_call(site):
     assert spell(calls) == "abcd ab cd"
 
 
-def test_handler_that_exits_has_each_delivery_counted(site):
+@pytest.mark.parametrize(("last_call", "left"), [("abcd", "ABCDe"), ("ab", "ABcde"), ("cd", "CDe"), ("c", "Cde")])
+def test_handler_that_exits_has_each_delivery_of_its_call_counted(site, last_call, left):
+    """Each longer list is halved. A capital letter is a message that the broker has counted."""
+
+    def halve_or_exit(bodies, context):
+        if last_call in "".join(bodies):
+            raise SystemExit if len(bodies) == len(last_call) else KeyError
+
     worker = jmsish.Worker(site.url)
-    collect(site, worker, fail_on("a", SystemExit), list_size=2)
-    send_backlog(site, "abc")
+    collect(site, worker, halve_or_exit, list_size=4)
+    send_backlog(site, "abcde")
     with pytest.raises(SystemExit), worker:
         wait_for(lambda: not worker.health.alive)
-    assert [(each.body, each.delivery_count) for each in take(site.url, "in", 3)] == [("a", 2), ("b", 2), ("c", 1)]
+    expected = [(letter.lower(), 1 + letter.isupper()) for letter in left]
+    assert [(each.body, each.delivery_count) for each in take(site.url, "in", len(left))] == expected
 
 
 def test_list_that_fails_during_a_stop_is_not_halved(site):
