@@ -1,0 +1,265 @@
+"""Each kind of fault, at each place of a batch, for each way to commit. Only the guilty message pays for it."""
+
+import itertools
+import threading
+
+import pytest
+
+import jmsish
+from tests.generated.accounting.backlog import MAX_MESSAGE_SIZE, SETUPS, SMALL_QUEUE, Backlog
+from tests.support.app import TIMEOUT, blocking_api, take, wait_for
+from tests.support.scenarios.shared_commit_scenarios import begin_stop
+
+PLACES = ["a", "b", "d", "bc"]
+"""The guilty messages: the first of the batch, one in the middle, the last, and two neighbours."""
+
+
+def fail(context):
+    raise KeyError
+
+
+def give_up(context):
+    raise jmsish.DeadLetter
+
+
+def pause(context):
+    raise jmsish.DependencyDown
+
+
+def send_to_missing_queue(context):
+    context.send("missing", "refused at the attach")
+
+
+def send_unroutable(context):
+    context.send("unbound", "refused by the broker")
+
+
+def send_unroutable_and_too_large(context):
+    send_unroutable(context)
+    context.send("small", "refused by the client".ljust(MAX_MESSAGE_SIZE))
+
+
+def send_too_many(context):
+    for _ in range(4 * SMALL_QUEUE):
+        context.send("small", "refused at the commit")
+
+
+HANDLER_FAULTS = {fail: 2, give_up: 1, pause: 0}
+SEND_FAULTS = {send_to_missing_queue: 2, send_unroutable: 2, send_unroutable_and_too_large: 2, send_too_many: 0}
+"""The attempts that each fault uses, of two. A pause uses none, and ends at once in a dead letter."""
+
+
+def only_for(guilty, fault):
+    return lambda body, context: fault(context) if body in guilty else None
+
+
+def can_happen(fault, setup):
+    if fault is send_too_many:
+        return setup.is_transacted
+    return fault not in SEND_FAULTS or setup.emulation is None
+
+
+def combine(faults, places, setups=SETUPS):
+    """Return each possible combination. The threaded API is generated from the other, so the two take turns."""
+    cases = [each for each in itertools.product(setups, faults, places) if can_happen(each[1], SETUPS[each[0]])]
+    return [
+        pytest.param(api, SETUPS[name], fault, place, id=f"{name}-{fault.__name__}-{place}")
+        for api, (name, fault, place) in zip(itertools.cycle(["sync", "sync", "aio"]), cases)
+    ]
+
+
+@pytest.fixture
+def backlog(api, setup, monkeypatch):
+    with blocking_api(api) as app, Backlog(app, setup, monkeypatch) as backlog:
+        yield backlog
+
+
+@pytest.mark.parametrize(("api", "setup", "fault", "guilty"), combine([*HANDLER_FAULTS, *SEND_FAULTS], PLACES))
+def test_only_the_guilty_message_is_dead_lettered(backlog, setup, fault, guilty):
+    if fault in SEND_FAULTS:
+        backlog.fill_first_shared_commit()
+    backlog.listen(only_for(guilty, fault), max_attempts=2, max_pause=0)
+    with backlog.worker as worker:
+        backlog.wait_until_empty()
+
+    innocent = [body for body in setup.bodies if body not in guilty]
+    attempts = (HANDLER_FAULTS | SEND_FAULTS)[fault]
+    assert sorted(backlog.read("dead")) == list(guilty)
+    assert worker.health.failures == attempts * len(guilty)
+    assert sorted(backlog.observed) == [(body, body in innocent) for body in sorted(setup.bodies)]
+    # Without a transaction, nothing takes back the sends that the broker has accepted.
+    keeps_sends = fault in SEND_FAULTS and not setup.is_transacted
+    backlog.check_output("before", setup.bodies if keeps_sends else innocent)
+    if not keeps_sends:
+        backlog.check_output("after", innocent)
+    is_taken_back = fault is send_too_many and not setup.keeps_messages_of_refused_commit
+    for body in innocent:
+        assert set(backlog.list_attempts(body)) == {1}
+        assert len(backlog.list_attempts(body)) == 1 or is_taken_back
+
+
+@pytest.mark.parametrize(("api", "setup", "fault", "guilty"), combine([fail], ["b", "ad"]))
+def test_retry_keeps_its_place_and_replaces_the_first_attempts_output(backlog, setup, fault, guilty):
+    def act(body, context):
+        if body in guilty and context.attempt == 1:
+            fault(context)
+
+    backlog.listen(act, max_attempts=2)
+    with backlog.worker:
+        backlog.wait_until_empty()
+
+    backlog.check_output("before", setup.bodies)
+    backlog.check_output("after", setup.bodies)
+    assert sorted(backlog.calls) == sorted([*((body, 1) for body in setup.bodies), *((body, 2) for body in guilty)])
+
+
+def cut_now(backlog):
+    backlog.cut()
+
+
+def lose_commit(backlog):
+    backlog.cut(at="before_commit")
+
+
+def lose_answer_to_commit(backlog):
+    backlog.cut(at="after_commit")
+
+
+@pytest.mark.parametrize(
+    ("api", "setup", "incident", "place"), combine([cut_now, lose_commit, lose_answer_to_commit], "ac")
+)
+def test_lost_connection_costs_no_message_and_no_attempt(backlog, setup, incident, place):
+    pending = {place: incident}
+
+    def act(body, context):
+        if body in pending:
+            pending.pop(body)(backlog)
+
+    backlog.listen(act, max_attempts=1, max_pause=0)
+    with backlog.worker as worker:
+        backlog.wait_until_empty()
+
+    assert backlog.read("dead") == []
+    assert worker.health.failures == 0
+    assert {attempt for _, attempt in backlog.calls} == {1}
+    for queue in ("before", "after"):
+        backlog.check_output(queue, setup.bodies, may_repeat=not setup.is_transacted)
+
+
+@pytest.mark.parametrize(("api", "setup", "incident", "guilty"), combine([cut_now, lose_commit], "c"))
+def test_lost_connection_neither_adds_nor_forgets_an_attempt(backlog, setup, incident, guilty):
+    """The connection is lost in the last attempt but one, or with the next commit, which may be the dead letter's."""
+    pending = [incident]
+
+    def act(body, context):
+        if body in guilty:
+            if context.attempt == 2 and pending:
+                pending.pop()(backlog)
+            fail(context)
+
+    backlog.listen(act, max_attempts=3, max_pause=0)
+    with backlog.worker:
+        backlog.wait_until_empty()
+
+    assert backlog.list_attempts(guilty) == [1, 2, 3]
+    backlog.check_output("dead", guilty, may_repeat=not setup.is_transacted)
+    backlog.check_output("after", setup.bodies.replace(guilty, ""), may_repeat=not setup.is_transacted)
+
+
+def stop(context):
+    pass
+
+
+@pytest.mark.parametrize(("api", "setup", "fault", "place"), combine([stop, fail], "ac"))
+def test_restart_repeats_no_output_and_keeps_the_order(backlog, setup, fault, place):
+    pending = [place]
+
+    def act(body, context):
+        if body in pending:
+            begin_stop(backlog.worker)
+            pending.clear()
+            fault(context)
+
+    backlog.listen(act, max_attempts=2)
+    with backlog.worker:
+        wait_for(lambda: not pending)
+    assert sorted(backlog.read("in") + backlog.read("after")) == sorted(setup.bodies)
+    with backlog.worker:
+        backlog.wait_until_empty()
+
+    for queue in ("before", "after"):
+        backlog.check_output(queue, setup.bodies)
+    assert all(backlog.list_attempts(body) == [1] for body in setup.bodies if body != place)
+
+
+class Exit(BaseException):
+    """Like `SystemExit`, which would also end the test's event loop."""
+
+
+def leave(context):
+    raise Exit
+
+
+@pytest.mark.parametrize(
+    ("api", "setup", "fault", "guilty"), combine([leave], "ac", ["single", "batch", "acknowledged batch"])
+)
+def test_exit_counts_only_against_its_own_message(backlog, setup, fault, guilty):
+    backlog.listen(only_for(guilty, fault))
+    with pytest.raises(Exit), backlog.worker as worker:
+        wait_for(lambda: not worker.health.alive)
+
+    left = take(backlog.broker.url, "in", backlog.broker.queue("in").depth)
+    assert {*(message.body for message in left), *backlog.read("after")} == set(setup.bodies)
+    assert [message.body for message in left if message.delivery_count > 1] == [guilty]
+
+
+@pytest.mark.parametrize(
+    ("name", "fault", "step"),
+    [
+        ("batch", send_unroutable, 1),
+        ("confirmed batch", send_too_many, 7),
+        ("shared commit", send_unroutable, 2),
+        ("acknowledged batch", send_unroutable, 3),
+    ],
+)
+def test_connection_that_is_lost_in_any_wait_for_the_broker_blames_no_other_message(name, fault, step):
+    """The connection ends at one request after another, while the worker looks for the guilty message of a batch."""
+    setup = SETUPS[name]._replace(bodies=SETUPS[name].bodies[:-2])
+    for requests in itertools.count(1, step):
+        with pytest.MonkeyPatch.context() as monkeypatch, Backlog(jmsish, setup, monkeypatch, has_wire=True) as backlog:
+            print("the connection ends at request", requests)
+            backlog.listen(only_for("b", fault), max_attempts=1, max_pause=0)
+            backlog.wire.requests_left = requests
+            with backlog.worker:
+                backlog.wait_until_empty()
+            backlog.check_output("dead", "b", may_repeat=not setup.is_transacted)
+            sent = setup.bodies.replace("b", "") if setup.is_transacted else setup.bodies
+            backlog.check_output("before", sent, may_repeat=not setup.is_transacted)
+            if backlog.wire.requests_left:
+                break
+
+
+@pytest.mark.parametrize("api", ["sync", "aio"])
+@pytest.mark.parametrize("place", "ab")
+def test_batch_that_starts_over_on_its_consumer_discards_its_sends(api, place, monkeypatch):
+    """A topic's listener keeps its consumer and its session if the broker takes a message back."""
+    has_backlog, has_noticed = threading.Event(), threading.Event()
+
+    def act(body, context):
+        has_backlog.wait(TIMEOUT)
+        if body == place and not has_noticed.is_set():
+            backlog.wire.take_back_first_delivery()
+            backlog.send("signal", "arrives after that")
+            has_noticed.wait(TIMEOUT)
+
+    setup = SETUPS["batch"]._replace(bodies="")
+    with blocking_api(api) as app, Backlog(app, setup, monkeypatch, has_wire=True) as backlog:
+        backlog.broker.declare_queue("signal")
+        backlog.broker.declare_exchange("news", type="fanout")
+        backlog.listen(act, "topic://news", max_attempts=1)
+        backlog.worker.listener("signal")(lambda message: has_noticed.set())
+        with backlog.worker as worker:
+            backlog.send("topic://news", *"abcde")
+            has_backlog.set()
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 6)
+        backlog.check_output("after", "abcde")
