@@ -10,6 +10,8 @@ from tests.generated.accounting.backlog import MAX_MESSAGE_SIZE, SETUPS, SMALL_Q
 from tests.support.app import TIMEOUT, blocking_api, take, wait_for
 from tests.support.scenarios.shared_commit_scenarios import begin_stop
 
+pytestmark = pytest.mark.safety
+
 PLACES = ["a", "b", "d", "bc"]
 """The guilty messages: the first of the batch, one in the middle, the last, and two neighbours."""
 

@@ -67,7 +67,7 @@ def test_backlog_takes_few_round_trips(broker, profile):
     assert count_round_trips(broker, profile, "auto", 500) <= 50
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @with_and_without_transactions
 @pytest.mark.parametrize("trouble", ["slow handler", "backoff"])
 def test_finished_messages_are_committed_despite_trouble(app, broker, profile, trouble):
@@ -89,7 +89,7 @@ def test_finished_messages_are_committed_despite_trouble(app, broker, profile, t
         assert take_bodies(broker.url, "out", len(expected)) == expected
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_order_is_kept_if_the_commit_beside_a_slow_handler_fails(worker, broker):
     broker.declare_queue("out", max_messages=24, overflow="reject")
     units = []
@@ -146,7 +146,7 @@ def test_observer_can_stop_the_worker_during_an_early_commit(broker):
         assert stopped.wait(TIMEOUT)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("batch_size", [20, "auto"])
 def test_batch_that_is_blocked_by_its_own_sends_shrinks(app, broker, batch_size):
     broker.declare_queue("out", max_messages=5, overflow="block")
@@ -158,7 +158,7 @@ def test_batch_that_is_blocked_by_its_own_sends_shrinks(app, broker, batch_size)
     assert worker.health.failures == 0
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_batch_stays_within_the_transaction_limit_of_service_bus(broker, monkeypatch):
     vendor = replace(vendors.vendor_of(PROFILES["jmsish"]), max_transaction_messages=100)
     monkeypatch.setitem(vendors._VENDORS, "jmsish", vendor)

@@ -26,7 +26,7 @@ def dead_letter_of(source, message_id="ID:first"):
     return {ORIGINAL_DESTINATION: source, ORIGINAL_MESSAGE_ID: message_id, "jmsish_error": "KeyError", "tenant": "eu"}
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @each_way
 def test_send_loses_the_record_of_its_own_source(worker, jms, broker, forward):
     worker.listener("in")(lambda message, context: forward(context, "out"))
@@ -58,7 +58,7 @@ def test_another_messages_dead_letter_keeps_its_record(worker, jms, broker):
     assert take(broker.url, "archive")[0].application_properties == other
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize(("recorded_for", "kept_id"), [("queue://in", "ID:first"), ("queue://other", "ID:own")])
 def test_dead_letter_keeps_an_earlier_id_only_from_its_own_source(worker, jms, broker, recorded_for, kept_id):
     worker.listener("in", max_attempts=1)(lambda message: 1 / 0)
@@ -67,7 +67,7 @@ def test_dead_letter_keeps_an_earlier_id_only_from_its_own_source(worker, jms, b
     assert take(broker.url, "in.dead")[0].properties[ORIGINAL_MESSAGE_ID] == kept_id
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @each_way
 def test_follow_up_starts_with_its_own_attempts_and_expiry(worker, jms, forward):
     calls = []
@@ -103,7 +103,7 @@ def test_retry_copy_matches_the_same_selectors(worker, broker, has_id):
     assert seen[1] == seen[0]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_copies_keep_the_real_topic_of_a_pattern(worker, jms, broker):
     topics = []
 
@@ -151,7 +151,7 @@ def send_with_room_left(broker, room):
     return body
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("broker", [{"policy": {"max_message_size": LIMIT}}], indirect=True)
 @pytest.mark.parametrize("profile", ["jmsish", "solace"])
 @pytest.mark.parametrize(("room", "names"), [(300, {ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID}), (0, set())])
@@ -171,7 +171,7 @@ def test_message_near_the_size_limit_is_dead_lettered_with_less_detail(app, brok
     assert letter.jms_delivery_mode is jmsish.DeliveryMode.PERSISTENT
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_reply_survives_a_refused_dead_letter(worker, jms, broker):
     for queue in ("audit", "prices.dead"):
         broker.declare_queue(queue, max_messages=1, overflow="reject")

@@ -165,7 +165,7 @@ def test_unsuitable_middleware_is_refused_and_not_kept(api, handler, middleware)
     assert worker._middleware == []
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("has_default", [True, False])
 def test_types_share_a_consumer_in_order(worker, jms, broker, has_default):
     seen = []

@@ -27,7 +27,7 @@ def fail(message):
     raise RuntimeError("no stock")
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize(
     ("error", "text"), [(jmsish.DeadLetter("declined"), "DeadLetter: declined"), (KeyError(7), "KeyError: 7")]
 )
@@ -56,7 +56,7 @@ def test_dead_letter_keeps_types_and_drops_instructions(worker, jms, broker):
     assert letter.jms_type == "order"
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @with_and_without_transactions
 def test_dependency_outage_pauses_and_resumes(app, jms, broker, profile, caplog):
     broker.declare_queue("in", max_delivery_attempts=1)
@@ -83,7 +83,7 @@ def test_dependency_outage_pauses_and_resumes(app, jms, broker, profile, caplog)
     assert take_bodies(broker.url, "out") == ["a"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @with_and_without_transactions
 @pytest.mark.parametrize("overflow", ["reject", "block"])
 def test_full_target_costs_no_attempt_or_delivery(app, jms, broker, profile, overflow):
@@ -108,7 +108,7 @@ def test_full_target_costs_no_attempt_or_delivery(app, jms, broker, profile, ove
     assert worker.health.failures == broker.queue("in").depth == 0
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_output_that_never_fits_is_dead_lettered_after_max_pause(worker, jms, broker):
     broker.declare_queue("out", max_messages=1, overflow="reject")
 
@@ -150,7 +150,7 @@ def test_dead_letter_to_a_refusing_queue_does_not_repeat_a_permanent_error(worke
     assert worker.health.failures == 1
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_clean_stop_is_neither_an_attempt_nor_a_delivery(worker, jms, broker):
     broker.declare_queue("in", max_delivery_attempts=1)
     worker.listener("in", backoff=3600, max_attempts=2, max_deliveries=1)(fail)
@@ -251,7 +251,7 @@ def test_refused_copy_is_held_instead(worker, jms, broker):
     assert (attempts, worker.health.retried, broker.queue("in").depth) == ([1, 2, 3], 2, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_requeue_reaches_only_its_own_subscription(worker, jms, broker):
     calls = []
     for name in ("mail", "audit"):
@@ -486,7 +486,7 @@ def test_copy_that_has_expired_on_its_way_is_not_handled(worker, jms, broker):
     take(broker.url, "out", 0)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @with_and_without_transactions
 def test_message_that_the_broker_has_taken_back_sends_no_output(app, jms, broker, profile):
     worker, calls = app.Worker(broker.url, profile=profile), []

@@ -68,7 +68,7 @@ def test_waiting_list_fills_where_the_prefetch_starts_at_zero(app, profile):
     assert calls == [numbers(40)]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_messages_that_were_fetched_for_their_order_go_back_before_a_suspect_is_called():
     with open_site(profile="rabbitmq") as site, jmsish.JMSTemplate(site.url) as jms:
         worker = jmsish.Worker(site.url)
@@ -498,7 +498,7 @@ def test_list_cannot_share_a_consumer_with_typed_listeners():
         worker.listener("in", list_size=10)(lambda messages: None)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_failed_list_is_not_formed_again_after_a_loss_that_the_broker_has_not_counted(site, app, monkeypatch):
     def examine_uncounted(message, *arguments):
         message._delivery_count = 1  # as Artemis does at times

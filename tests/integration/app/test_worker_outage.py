@@ -89,7 +89,7 @@ def test_stop_ends_the_wait_and_keeps_the_messages(worker, jms, broker):
     assert sorted((each.body, each.delivery_count) for each in take(broker.url, "in", 3)) == [(n, 1) for n in "123"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @with_and_without_transactions
 def test_max_pause_caps_the_wait_and_ends_only_the_message_that_raised(app, broker, jms, profile):
     worker = app.Worker(broker.url, profile=profile)
@@ -142,7 +142,7 @@ def test_finished_messages_of_a_batch_are_committed_before_the_wait(worker, jms,
     assert calls == {"banned": 1, "1": 1}
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_message_that_expires_during_the_wait_is_not_handled(worker, jms, broker):
     calls = []
 

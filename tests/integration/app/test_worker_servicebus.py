@@ -31,7 +31,7 @@ def read_invoices(service):
     return [message.body for message in service.stored["invoices"]]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("concurrency", [1, 10])
 def test_order_succeeds_once_after_an_outage_that_outlasts_many_locks(service, worker, clock, concurrency, caplog):
     is_up, successes = threading.Event(), []
@@ -75,7 +75,7 @@ def test_call_that_outlasts_its_lock_commits_nothing(service, worker, clock):
     assert (calls, read_invoices(service)) == ([1, 1, 1], ["call 3"])
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_handler_that_always_outlasts_its_lock_is_dead_lettered_with_that_reason(service, worker, clock):
     worker.listener("orders", max_deliveries=3)(lambda message: clock.advance(LOCK_SECONDS + 1) and None)
     service.add("1")
@@ -142,7 +142,7 @@ def test_throttling_is_a_pause(service, worker, error):
     assert (calls, read_invoices(service), worker.health.failures, worker.health.paused) == (["1"], ["1"], 0, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("service", [False], indirect=True)
 @pytest.mark.parametrize(
     ("incident", "dead"), [(None, 0), ("lost lock", 0), ("deleted target", 6), ("forbidden target", 6)]
@@ -173,7 +173,7 @@ def test_send_whose_session_ends_is_repeated_alone_before_it_is_blamed(service, 
     assert len(service.stored["orders.dead"]) == dead
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("service", [True], indirect=True)
 def test_commit_that_is_lost_before_it_is_sent_is_no_refusal(app, service, clock):
     worker = app.Worker(f"failover:({service.url})", profile="servicebus", clock=clock)
@@ -189,7 +189,7 @@ def test_commit_that_is_lost_before_it_is_sent_is_no_refusal(app, service, clock
     assert read_invoices(service) == ["1"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_refused_send_is_not_overtaken_by_the_next_message(service, worker):
     answers = [ACCEPTED, ACCEPTED, *[Rejected(AmqpError("amqp:not-allowed"))] * 2]
     service.answer = lambda message: answers.pop()
@@ -210,7 +210,7 @@ def test_throttled_dead_letter_does_not_wait_for_the_lock_to_expire(service, wor
         wait_for(lambda: service.stored["orders.dead"])
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("concurrency", [1, 3])
 def test_missing_dead_letter_queue_is_announced_and_holds_up_nothing(service, worker, clock, concurrency, caplog):
     del service.stored["orders.dead"]

@@ -143,7 +143,7 @@ def test_unconfirmed_send_holds_up_only_its_own_message(app):
         assert Counter(take_bodies(site.url, "out", 100)) == calls == Counter(numbers(100))
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_send_to_a_requester_that_has_gone_fails_no_message(site, app):
     worker = app.Worker(site.url)
     with jmsish.connect(site.url) as connection:
@@ -222,7 +222,7 @@ def open_slow_target(site):
         yield lambda timeout=TIMEOUT: (message := consumer.receive(timeout)) and message.body
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_message_that_has_paused_waits_in_line_for_a_target_that_is_read_slowly(site, app):
     worker, arrived = app.Worker(site.url), []
 

@@ -51,7 +51,7 @@ def test_two_listeners_can_share_one_subscription(worker, jms, broker):
     assert len(broker.subscriptions()) == 1  # the stop could have left a second copy unhandled
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_changed_listener_waits_for_the_old_worker_and_then_checks_again(broker):
     subscription = Subscription(broker.url, "global")
     with subscription.worker() as old, jmsish.connect(broker.url) as connection:
@@ -70,7 +70,7 @@ def test_changed_listener_waits_for_the_old_worker_and_then_checks_again(broker)
     subscription.expect(subscription.worker(), "1")
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_delayed_message_is_a_backlog(broker):
     subscription = Subscription(broker.url, "global")
     with subscription.worker(), jmsish.JMSTemplate(broker.url) as jms:

@@ -12,7 +12,7 @@ from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.relay import Relay
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.safety
 
 BODIES = [str(number) for number in range(10)]
 SHARED = {"subscription": "billing", "shared": True}
@@ -94,6 +94,7 @@ class StallingRelay(Relay):
             sink.sendall(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, repetition(SHARED_COMMIT), repetition({"list_size": 3})], ids=str)
 def test_silent_broker_costs_no_message_and_repeats_none(app, broker, caplog, options):
     handled = []
@@ -133,6 +134,7 @@ def frozen_worker(app, broker):
         yield worker, freeze
 
 
+@pytest.mark.slow
 @pytest.mark.repetition
 def test_stop_ends_the_wait_for_a_late_commit(frozen_worker):
     worker, _ = frozen_worker
@@ -140,6 +142,7 @@ def test_stop_ends_the_wait_for_a_late_commit(frozen_worker):
     assert worker.health.processed == 0
 
 
+@pytest.mark.slow
 @pytest.mark.repetition
 def test_commit_that_is_refused_late_is_repeated(frozen_worker, broker, jms):
     worker, freeze = frozen_worker
@@ -191,6 +194,7 @@ def test_concurrency_on_an_exchange_handles_each_message_once(worker, broker, ca
     assert ["subscription=NAME" in text for text in list_warnings(caplog)] == [True] * warnings
 
 
+@pytest.mark.slow
 def test_sole_unit_of_an_exchange_subscribes_again_without_another_warning(app, broker, caplog):
     with closing(StallingRelay(broker.listen().url)) as relay:
         worker = app.Worker(relay.url)
@@ -211,6 +215,7 @@ def test_sole_unit_of_an_exchange_subscribes_again_without_another_warning(app, 
         ("topic://in", {"selector": "JMSXUserID IS NULL"} | SHARED, 0),
     ],
 )
+@pytest.mark.slow
 def test_requeue_warns_once_if_its_copies_can_go_astray_and_still_works(caplog, source, options, warnings):
     worker = jmsish.Worker()
 

@@ -54,7 +54,7 @@ def test_wait_for_an_outcome_ends_if_its_time_is_up_at_once(seconds):
     assert not any(results)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_one_row_of_each_group_is_unconfirmed_at_a_time(project):
     store(project, "orders", "a1", "a2", "b1", "1", "b2", "2", "a3")
     store(project, "audit", "a4")
@@ -67,7 +67,7 @@ def test_one_row_of_each_group_is_unconfirmed_at_a_time(project):
     assert (len(broker.received), relay.health.sent) == (8, 8)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_group_in_the_application_properties_of_a_forwarded_message_counts(project):
     message = jmsish.TextMessage("a1")
     message._properties["JMSXGroupID"] = "a"  # as some other clients send it
@@ -80,7 +80,7 @@ def test_group_in_the_application_properties_of_a_forwarded_message_counts(proje
         broker.confirm()
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("refusal_rate", [0, 0.1])
 def test_random_refusals_lose_repeat_and_reorder_nothing(project, refusal_rate):
     """Without refusals, each batch is read while rows of the one before are unconfirmed."""
@@ -147,7 +147,7 @@ def test_large_groups_go_into_transactions(project, broker, monkeypatch):
     assert [(message.body, message.properties["JMSXGroupID"]) for message in messages] == [(n, "g") for n in NUMBERS]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_each_row_is_sent_once_if_only_some_go_into_a_transaction(project, broker):
     large = [f"a{number}" for number in range(8)]
     store(project, "orders", *large)
@@ -160,7 +160,7 @@ def test_each_row_is_sent_once_if_only_some_go_into_a_transaction(project, broke
     assert take_bodies(broker.url, "audit", 2) == ["b1", "b2"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_connection_lost_during_a_transaction_leaves_no_rows_in_hand(project, broker, monkeypatch):
     cuts = [True]
 
@@ -187,7 +187,7 @@ def test_more_destinations_than_producers(project, broker, monkeypatch):
     assert [broker.queue(f"q{number}").depth for number in range(10)] == [3] * 10
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_unconfirmed_row_is_not_repeated_however_many_destinations_follow(project, monkeypatch):
     monkeypatch.setattr(group_sender, "_MAX_PRODUCERS", 4)
     store(project, "audit", "late")
@@ -202,7 +202,7 @@ def test_unconfirmed_row_is_not_repeated_however_many_destinations_follow(projec
     assert broker.received == ["late", *NUMBERS[:6]]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("answer", [Rejected(None), None], ids=["refused", "unconfirmed"])
 def test_group_keeps_its_order_after_a_row_is_set_aside(project, answer):
     """The relay then retries many rows in one go, because it expects to set those aside too."""
@@ -276,7 +276,7 @@ def test_rows_of_a_missing_destination_are_set_aside_in_batches(project, refusal
     assert len(set(reads)) < len(NUMBERS) / 2
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_retry_is_not_blamed_if_another_row_ends_the_connection(project):
     """The retry of "1" is still unconfirmed when "bad" makes the broker close the connection."""
     answers = [None, Rejected(None)]
@@ -315,7 +315,7 @@ def test_neither_of_two_unconfirmed_rows_is_blamed_for_the_end_of_the_connection
     assert project.errors == []
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_damaged_row_does_not_stop_a_destination_that_is_being_retried(project):
     store(project, "orders", "a0", "a1")
     with ScriptedBroker(lambda send: Rejected(None) if send.body == "a0" else ACCEPTED) as broker:
@@ -337,7 +337,7 @@ def test_problem_ends_when_an_operator_deletes_the_blocked_rows(project, broker)
         wait_for(lambda: relay.health)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_stop_waits_for_the_unconfirmed_rows(project):
     store(project, "orders", "1", "2")
     with ScriptedBroker(lambda send: None) as broker:

@@ -16,16 +16,12 @@ from tests.support.scenarios.outbox.inbox_list_scenarios import (
 from tests.support.scenarios.outbox.inbox_scenarios import run_until
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 class TestLists(ListScenarios):
     pass
 
 
-class TestQuickly:
-    test_repeats = ListScenarios.test_repeats_are_left_out_of_a_list_and_logged
-
-
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("names", ["a", "abc"])
 def test_early_commit_of_a_user_who_may_not_update_can_be_replayed(project, broker, monkeypatch, names):
     """Such a user's claims look like records, so each must be deleted."""
@@ -36,7 +32,7 @@ def test_early_commit_of_a_user_who_may_not_update_can_be_replayed(project, brok
     assert store(project, broker, names)[0].skipped == len(names)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("names", ["a", "abc"])
 def test_records_of_a_user_who_may_not_update_outlast_a_lost_answer_to_the_commit(project, broker, monkeypatch, names):
     def commit_and_fail(driver):

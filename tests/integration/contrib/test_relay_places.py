@@ -13,7 +13,7 @@ from tests.support.app import wait_for
 from tests.support.outbox.scripted_broker import ScriptedBroker
 from tests.support.scenarios.outbox.relay_scenarios import intercept
 
-pytestmark = pytest.mark.parametrize("order", ["all", "group"])
+pytestmark = [pytest.mark.safety, pytest.mark.parametrize("order", ["all", "group"])]
 
 ROWS = "a1 b1 a2 c1 a3 b2 a4 a5 c2".split()
 """The letter is the group. Group c has a destination of its own, and group a is large enough for a transaction."""

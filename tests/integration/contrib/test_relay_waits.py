@@ -66,7 +66,7 @@ def test_lease_is_renewed_while_a_send_waits_for_credit(project, broker, order):
         assert take_bodies(broker.url, "orders", 2) == ["filler", "a"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_confirmed_rows_are_deleted_while_a_later_send_waits(project):
     """Otherwise a crash during the wait would repeat them."""
     project.send("orders", "a", "b", "c")
@@ -194,7 +194,7 @@ def test_stop_waits_for_the_unconfirmed_row_and_sends_no_other(project):
     assert (project.waiting, broker.received) == (1, ["a"])
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_confirmed_row_is_deleted_although_the_broker_has_gone(project, broker, release):
     """Otherwise the relay that takes over would repeat it."""
 
@@ -211,7 +211,7 @@ def test_confirmed_row_is_deleted_although_the_broker_has_gone(project, broker, 
         wait_for(lambda: project.waiting == 0)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @both_orders
 def test_standby_sends_nothing(project, broker, order):
     project.send("orders", "a")
@@ -293,7 +293,7 @@ def test_cancelled_entry_stops_the_relay(project, broker, release):
         assert relay.health
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @both_orders
 @pytest.mark.parametrize("outcome", [RELEASED, MODIFIED_FAILED])
 def test_send_that_a_router_cannot_deliver_is_neither_sent_nor_set_aside(project, monkeypatch, order, outcome):
@@ -318,7 +318,7 @@ def test_publication_that_a_broker_releases_counts_as_sent(project, order):
     assert (broker.received, project.errors) == (["a"], [])
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @both_orders
 @pytest.mark.parametrize(
     ("condition", "max_pause", "seconds", "is_set_aside"),
@@ -345,7 +345,7 @@ def test_refused_row_is_set_aside_only_after_its_period(
             assert is_set_aside or "cannot send from the outbox" in relay.health.problem
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @both_orders
 @pytest.mark.parametrize("condition", [NOT_FOUND, INVALID_FIELD])
 def test_refusal_that_has_ended_does_not_count_against_a_later_row(project, now, order, condition):
@@ -360,7 +360,7 @@ def test_refusal_that_has_ended_does_not_count_against_a_later_row(project, now,
     assert (broker.accepted, project.errors) == (["a", "b"], [])
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_row_that_only_waits_for_credit_is_never_set_aside(project, broker, now):
     broker.declare_queue("orders", max_messages=1, overflow="block")
     publish(broker, "orders", "filler")
@@ -374,7 +374,7 @@ def test_row_that_only_waits_for_credit_is_never_set_aside(project, broker, now)
         assert take_bodies(broker.url, "orders", 2) == ["filler", "a"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, now):
     config = {"policy": {"auto_create": False}}
     project.send("orders", "a")
@@ -389,7 +389,7 @@ def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, now):
             second.declare_queue("orders").wait_for_depth(1)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @both_orders
 @pytest.mark.parametrize(
     ("size", "closes", "is_set_aside"),

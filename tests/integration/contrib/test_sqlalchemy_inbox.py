@@ -55,7 +55,7 @@ def handle_one(broker, inbox, work, middleware=(), **options):
     return run_until(worker, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_long_reader_pauses_the_message(project, broker, create_engine):
     inbox = Outbox(create_engine(connect_args={"timeout": 0.05})).inbox
     worker = create_billing(project, broker, inbox=inbox, max_attempts=1)
@@ -94,7 +94,7 @@ def test_plain_handler_under_an_async_inbox_gets_one_warning_and_still_runs(proj
     assert project.effects == ["a", "b"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize("has_inner_middleware", [False, True])
 @pytest.mark.parametrize(("sends", "effect"), [(1, "attempt 2"), (0, "attempt 1")])
 def test_cancelled_plain_handler_never_commits_without_its_sends(project, broker, has_inner_middleware, sends, effect):
@@ -130,7 +130,7 @@ def test_cancelled_plain_handler_never_commits_without_its_sends(project, broker
     assert (project.effects, project.waiting) == ([effect], sends)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_plain_handler_that_outlasts_two_cancelled_calls_keeps_its_sends(project, broker):
     has_begun, may_send, has_sent, may_end = (threading.Event() for _ in range(4))
 
@@ -195,7 +195,7 @@ def test_autocommit_with_an_explicit_begin_is_a_transaction(project, broker, cre
     assert (project.effects, project.waiting, len(read_keys(project))) == (["attempt 2"], 1, 1)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_another_constraint_on_the_inbox_is_no_proof_of_a_repeat(project, broker):
     project.sql(
         "CREATE TRIGGER refuse BEFORE INSERT ON jmsish_inbox WHEN length(NEW.key) = 64 "
@@ -234,7 +234,7 @@ def test_block_that_succeeds_while_another_error_is_handled_keeps_its_changes(pr
     assert (project.effects, project.waiting) == (["declined"], 1)
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_commit_on_the_connection_does_not_commit_the_record(project, broker):
     def work(db, attempt):
         db.execute(text(f"INSERT INTO effects VALUES ('attempt {attempt}')"))
@@ -251,7 +251,7 @@ def test_rollback_on_the_connection_fails_the_attempt(project, broker):
     assert (health.dead_lettered, project.waiting, read_keys(project)) == (1, 0, [])
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 @pytest.mark.parametrize(("writes_first", "effects"), [(False, ["next call"]), (True, ["attempt 2", "middleware"])])
 def test_caught_failure_after_the_handlers_own_commit_leaves_nothing(project, broker, writes_first, effects):
     def forgive(context, call_next):
@@ -368,7 +368,7 @@ def test_time_limit_still_cancels_the_handler(project, broker):
     assert (health.listeners[0].errors, project.effects) == ({"TimeoutError": 2}, [])
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_closed_async_session_keeps_its_changes_unless_its_block_failed(project, broker):
     async def handle(message, context):
         async with context.state["db"] as db:

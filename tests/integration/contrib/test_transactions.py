@@ -14,15 +14,22 @@ from tests.support.scenarios.outbox.server_fault_scenarios import ServerFaultSce
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, SessionScenarios
 from tests.support.scenarios.outbox.transaction_scenarios import SQLiteTransactionScenarios
 
-pytestmark = pytest.mark.slow
 
-
-class TestPlain(SQLiteTransactionScenarios, SessionScenarios, DelayScenarios):
+@pytest.mark.safety
+class TestTransactions(SQLiteTransactionScenarios):
     pass
 
 
+@pytest.mark.slow
+class TestPlain(SessionScenarios, DelayScenarios):
+    pass
+
+
+@pytest.mark.slow
 class TestAsyncio(AsyncSessionScenarios):
-    test_commit_on_the_driver = TestPlain.test_handler_that_commits_on_the_driver_is_dead_lettered_and_can_be_replayed
+    test_commit_on_the_driver = (
+        TestTransactions.test_handler_that_commits_on_the_driver_is_dead_lettered_and_can_be_replayed
+    )
     test_close_under_a_retry = TestPlain.test_close_ignores_the_error_that_middleware_is_retrying
     create_inbox = TestPlain.create_inbox
     test_commit_that_does_nothing = TestPlain.test_message_fails_if_the_sessions_commit_does_not_commit
@@ -50,5 +57,6 @@ class TestAsyncio(AsyncSessionScenarios):
         assert project.effects == ["a"]
 
 
+@pytest.mark.safety
 class TestServerFaults(ServerFaultScenarios):
     pass
