@@ -7,6 +7,7 @@ from contextlib import ExitStack, closing
 from typing import NamedTuple
 
 import jmsish
+from jmsish.codec.conditions import DECODE_ERROR
 from jmsish.testing import cut
 from tests.support.app import TIMEOUT, wait_for
 from tests.support.protocol import frames
@@ -16,6 +17,8 @@ from tests.support.scenarios.shared_commit_scenarios import hold_commits
 
 MAX_MESSAGE_SIZE = 10_000
 SMALL_QUEUE = 6
+ENDS_CONNECTION = "above the frame size"
+"""A `Wire` answers a message with this text as ActiveMQ Classic answers one that is too large."""
 CONFIG = {"policy": {"auto_create": False, "max_message_size": MAX_MESSAGE_SIZE, "max_transaction_size": 20}}
 
 
@@ -84,6 +87,9 @@ class Wire(Relay):
         sink.shutdown(socket.SHUT_WR)
 
     def _pass_up(self, data, client, broker):
+        if ENDS_CONNECTION.encode() in data:
+            self._silenced = client
+            return self._inject(client, "close", error=frames.composite("error", condition=DECODE_ERROR))
         if not self.requests_left:
             return broker.sendall(data)
         for frame in frames.read(data):
@@ -103,9 +109,12 @@ class Wire(Relay):
     def take_back_first_delivery(self):
         """Release the delivery in the broker's name, as RabbitMQ 4.3 does at its consumer timeout."""
         client, transfer = self._first_delivery
-        fields = {"role": False, "first": transfer.delivery_id, "state": frames.composite("released")}
+        released = frames.composite("released")
+        self._inject(client, "disposition", transfer.channel, role=False, first=transfer.delivery_id, state=released)
+
+    def _inject(self, client, *arguments, **fields):
         with self._lock_of_client:
-            client.sendall(frames.write("disposition", transfer.channel, **fields))
+            client.sendall(frames.write(*arguments, **fields))
 
 
 class Backlog(ExitStack):
@@ -121,6 +130,7 @@ class Backlog(ExitStack):
         # Make the batches independent of the machine's speed.
         for name in ("_MIN_FILL_SECONDS", "_MAX_FILL_SECONDS"):
             monkeypatch.setattr(f"jmsish.app.batching.{name}", TIMEOUT)
+        monkeypatch.setattr("jmsish.app.flapping._MIN_SECONDS", 0.001)
         for name in ("sync", "aio"):
             monkeypatch.setattr(f"jmsish.{name}.worker.unit._MIN_RECOVERY_DELAY", 0.001)
         config = None if setup.emulation else CONFIG

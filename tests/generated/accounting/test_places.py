@@ -6,7 +6,7 @@ import threading
 import pytest
 
 import jmsish
-from tests.generated.accounting.backlog import MAX_MESSAGE_SIZE, SETUPS, SMALL_QUEUE, Backlog
+from tests.generated.accounting.backlog import ENDS_CONNECTION, MAX_MESSAGE_SIZE, SETUPS, SMALL_QUEUE, Backlog
 from tests.support.app import TIMEOUT, blocking_api, take, wait_for
 from tests.support.scenarios.shared_commit_scenarios import begin_stop
 
@@ -239,6 +239,20 @@ def test_connection_that_is_lost_in_any_wait_for_the_broker_blames_no_other_mess
             backlog.check_output("before", sent, may_repeat=not setup.is_transacted)
             if backlog.wire.requests_left:
                 break
+
+
+@pytest.mark.parametrize("guilty", "abd")
+def test_send_that_ends_the_connection_counts_against_its_own_message(guilty, monkeypatch):
+    def act(body, context):
+        context.send("before", ENDS_CONNECTION.ljust(90_000) if body == guilty else "large".ljust(70_000))
+
+    with Backlog(jmsish, SETUPS["classic batch"], monkeypatch, has_wire=True) as backlog:
+        backlog.listen(act, max_attempts=2)
+        with backlog.worker:
+            backlog.wait_until_empty()
+        assert backlog.read("dead") == [guilty]
+        assert [call for call in backlog.calls if call[1] > 1] == [(guilty, 2)]
+        assert sorted(backlog.read("after")) == [body for body in "abcde" if body != guilty]
 
 
 @pytest.mark.parametrize("api", ["sync", "aio"])

@@ -222,7 +222,7 @@ def open_slow_target(site):
         yield lambda timeout=TIMEOUT: (message := consumer.receive(timeout)) and message.body
 
 
-@pytest.mark.safety
+@pytest.mark.slow
 def test_message_that_has_paused_waits_in_line_for_a_target_that_is_read_slowly(site, app):
     worker, arrived = app.Worker(site.url), []
 

@@ -295,7 +295,7 @@ def test_retry_is_not_blamed_if_another_row_ends_the_connection(project):
     assert project.sql("SELECT destination FROM jmsish_outbox") == ["queue://audit"]
 
 
-@pytest.mark.slow
+@pytest.mark.safety
 def test_neither_of_two_unconfirmed_rows_is_blamed_for_the_end_of_the_connection(project):
     closes = [TOO_LARGE] * 2  # for the first sends, and for their retries
 
@@ -310,7 +310,7 @@ def test_neither_of_two_unconfirmed_rows_is_blamed_for_the_end_of_the_connection
     store(project, "orders", "1")
     store(project, "audit", "2")
     with ScriptedBroker(close_at_the_second_row) as broker:
-        with project.relay(broker.url, **SHORT_TIMEOUT, **NO_TRANSACTIONS):
+        with project.relay(broker.url, **SHORT_TIMEOUT | {"timeout": 0.2}, **NO_TRANSACTIONS):
             wait_for(lambda: project.waiting == 0)
     assert project.errors == []
 

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 import jmsish
-from jmsish.codec.conditions import DECODE_ERROR, INTERNAL_ERROR, MESSAGE_SIZE_EXCEEDED, NOT_FOUND
+from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, MESSAGE_SIZE_EXCEEDED, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.states import ACCEPTED, AmqpError, Rejected
 from jmsish.contrib import decode_row
 from jmsish.contrib.relay import group_sender, loop, sender
@@ -52,7 +52,8 @@ LASTING = {
 BRIEF = {
     "full": lambda link: Rejected(None),
     "missing": lambda link: Rejected(AmqpError(NOT_FOUND)),
-    "restart": lambda link: link.session.engine.close(AmqpError(INTERNAL_ERROR)),
+    "invalid close": lambda link: link.session.engine.close(AmqpError(INVALID_FIELD)),
+    "unsupported close": lambda link: link.session.engine.close(AmqpError(NOT_IMPLEMENTED)),
     "decode error": LASTING["decode error"],
 }
 
@@ -70,7 +71,8 @@ def test_lasting_refusal_sets_aside_only_its_own_row(project, order, fault, guil
 @pytest.mark.parametrize("refused", [["a1", "a2"], ["b1", "c1", "a5"]], ids="+".join)
 @pytest.mark.parametrize("fault", BRIEF)
 def test_one_refusal_for_each_of_several_rows_sets_none_aside(project, monkeypatch, order, fault, refused):
-    monkeypatch.setattr(sender, "MISSING_GRACE", 3600)
+    # An error that ends the connection says nothing about a row, even without a grace period.
+    monkeypatch.setattr(sender, "MISSING_GRACE", 3600 if fault == "missing" else 0)
     tries = Counter()
 
     def refuse_first_try(send):

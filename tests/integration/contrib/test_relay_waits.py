@@ -361,6 +361,37 @@ def test_refusal_that_has_ended_does_not_count_against_a_later_row(project, now,
 
 
 @pytest.mark.safety
+def test_committed_batch_ends_the_period_of_a_missing_queue(project, now):
+    with jmsish.EmbeddedBroker(config={"policy": {"auto_create": False}}) as broker, project.relay(broker.url) as relay:
+        for _ in range(2):
+            project.send("orders", "withdrawn")
+            wait_for(lambda: "orders" in (relay.health.problem or "") or project.errors)
+            assert project.errors == []
+            project.sql("DELETE FROM jmsish_outbox")
+            wait_for(lambda: relay.health)
+            broker.declare_queue("orders")
+            project.send("orders", "a", "b")
+            assert take_bodies(broker.url, "orders", 2) == ["a", "b"]
+            wait_for(lambda: project.waiting == 0)
+            broker.delete_queue("orders")
+            now[0] += 3600
+
+
+@pytest.mark.safety
+@both_orders
+def test_each_refused_row_has_its_own_max_pause(project, now, order):
+    project.send("orders", "a", "b", properties={"JMSXGroupID": "g"})
+    with ScriptedBroker(lambda send: Rejected(None)) as broker:
+        with project.relay(broker.url, order=order, profile="solace", max_pause=600):
+            wait_for_tries(project, broker.received)
+            now[0] += 600
+            wait_for(lambda: broker.received.count("b") >= 3 or project.waiting == 0)
+            broker.on_send = lambda send: ACCEPTED
+            wait_for(lambda: project.waiting == 0)
+    assert broker.accepted == ["b"]
+
+
+@pytest.mark.safety
 def test_row_that_only_waits_for_credit_is_never_set_aside(project, broker, now):
     broker.declare_queue("orders", max_messages=1, overflow="block")
     publish(broker, "orders", "filler")
@@ -413,6 +444,20 @@ def test_only_repeated_decode_errors_prove_a_row_too_large(project, monkeypatch,
         wait_for(lambda: project.waiting == 0)
     assert bool(project.errors) == is_set_aside
     assert bool(broker.accepted) != is_set_aside
+
+
+@pytest.mark.safety
+def test_failed_reconnect_does_not_count_a_decode_error_twice(project, now):
+    def close_once(send):
+        if broker.received[1:]:
+            return ACCEPTED
+        broker.refused_sessions = 1
+        return send.link.session.engine.close(AmqpError(DECODE_ERROR))
+
+    project.send("orders", bytes(100_000))
+    with ScriptedBroker(close_once) as broker, project.relay(broker.url, profile="solace"):
+        wait_for(lambda: project.waiting == 0)
+    assert project.errors == []
 
 
 @pytest.mark.slow

@@ -25,6 +25,17 @@ class TestPlain(SessionScenarios, DelayScenarios):
     pass
 
 
+@pytest.mark.safety
+class TestQuickly:
+    advance = DelayScenarios.advance
+    test_queue_without_delays = DelayScenarios.test_row_for_a_queue_without_delays_holds_up_no_other
+    test_due_during_a_refusal = DelayScenarios.test_row_that_becomes_due_during_its_refusal_is_sent
+    create_inbox = SessionScenarios.create_inbox
+    test_commit_that_does_nothing = SessionScenarios.test_message_fails_if_the_sessions_commit_does_not_commit
+    test_swallowed_commit_error = SessionScenarios.test_message_is_retried_if_the_sessions_commit_swallows_an_error
+    test_close_under_a_retry = SessionScenarios.test_close_ignores_the_error_that_middleware_is_retrying
+
+
 @pytest.mark.slow
 class TestAsyncio(AsyncSessionScenarios):
     test_commit_on_the_driver = (
