@@ -120,7 +120,7 @@ class Wire(Relay):
 class Backlog(ExitStack):
     """Each call sends its body to "before", does what `act` says, and sends its body to "after"."""
 
-    def __init__(self, api, setup, monkeypatch, has_wire=False):
+    def __init__(self, api, setup, monkeypatch, has_wire=False, **options):
         super().__init__()
         self.setup = setup
         self.calls = []
@@ -141,7 +141,7 @@ class Backlog(ExitStack):
         if setup.emulation is None:
             self.broker.declare_exchange("unbound", type="fanout", unroutable="reject")
         self.wire = self.enter_context(closing(Wire(self.broker))) if has_wire else None
-        self.worker = api.Worker((self.wire or self.broker).url, profile=setup.profile)
+        self.worker = api.Worker((self.wire or self.broker).url, profile=setup.profile, **options)
         self.worker.observer(lambda context, error: self.observed.append((context.message.body, error is None)))
         self.send("in", *setup.bodies)
 

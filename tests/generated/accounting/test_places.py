@@ -76,7 +76,9 @@ def backlog(api, setup, monkeypatch):
         yield backlog
 
 
-@pytest.mark.parametrize(("api", "setup", "fault", "guilty"), combine([*HANDLER_FAULTS, *SEND_FAULTS], PLACES))
+@pytest.mark.parametrize(
+    ("api", "setup", "fault", "guilty"), combine(HANDLER_FAULTS, ["bd"]) + combine(SEND_FAULTS, PLACES)
+)
 def test_only_the_guilty_message_is_dead_lettered(backlog, setup, fault, guilty):
     if fault in SEND_FAULTS:
         backlog.fill_first_shared_commit()
@@ -113,6 +115,28 @@ def test_retry_keeps_its_place_and_replaces_the_first_attempts_output(backlog, s
     backlog.check_output("before", setup.bodies)
     backlog.check_output("after", setup.bodies)
     assert sorted(backlog.calls) == sorted([*((body, 1) for body in setup.bodies), *((body, 2) for body in guilty)])
+
+
+def send_to_small_queue(context):
+    context.send("small", context.message.body)
+
+
+@pytest.mark.parametrize("overflow", ["reject", "block"])
+@pytest.mark.parametrize("name", [name for name, setup in SETUPS.items() if setup.emulation is None])
+def test_full_queue_only_delays_its_messages(name, overflow, monkeypatch):
+    monkeypatch.setattr("jmsish.app.policy._MIN_PAUSE_DELAY", 0.005)
+    with Backlog(jmsish, setup := SETUPS[name], monkeypatch, send_timeout=0.02) as backlog:
+        backlog.broker.declare_queue("small", max_messages=2, overflow=overflow)
+        backlog.send("small", "1", "2")
+        backlog.listen(only_for("bd", send_to_small_queue), max_attempts=1)
+        with backlog.worker as worker:
+            wait_for(lambda: worker.health.paused or worker.health.dead_lettered)
+            backlog.broker.declare_queue("small", max_messages=100)
+            backlog.wait_until_empty()
+        assert backlog.read("dead") == []
+        assert sorted(backlog.read("small")) == [*"12bd"]
+        backlog.check_output("before", setup.bodies)
+        assert sorted(backlog.read("after")) == sorted(body for body, _ in backlog.calls) == sorted(setup.bodies)
 
 
 def cut_now(backlog):

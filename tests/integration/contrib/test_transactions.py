@@ -9,7 +9,8 @@ import pytest
 
 from tests.support.outbox.projects import AsyncSQLAlchemyProject
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
-from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, run_until
+from tests.support.scenarios.outbox.inbox_list_scenarios import ListScenarios
+from tests.support.scenarios.outbox.inbox_scenarios import InboxScenarios, create_billing, publish, run_until
 from tests.support.scenarios.outbox.server_fault_scenarios import ServerFaultScenarios, cause_error
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, SessionScenarios
 from tests.support.scenarios.outbox.transaction_scenarios import SQLiteTransactionScenarios
@@ -27,7 +28,9 @@ class TestPlain(SessionScenarios, DelayScenarios):
 
 @pytest.mark.safety
 class TestQuickly:
-    advance = DelayScenarios.advance
+    advance, rabbitmq = DelayScenarios.advance, DelayScenarios.rabbitmq
+    test_order_when_due = DelayScenarios.test_rows_wait_without_holding_up_others_and_leave_in_order_when_due
+    test_same_id = DelayScenarios.test_rows_that_would_get_the_same_id_are_both_kept
     test_queue_without_delays = DelayScenarios.test_row_for_a_queue_without_delays_holds_up_no_other
     test_due_during_a_refusal = DelayScenarios.test_row_that_becomes_due_during_its_refusal_is_sent
     create_inbox = SessionScenarios.create_inbox
@@ -66,6 +69,20 @@ class TestAsyncio(AsyncSessionScenarios):
         publish(broker, "orders", "a")
         run_until(create_billing(project, broker, before=fail_once, max_attempts=1), 1)
         assert project.effects == ["a"]
+
+
+@pytest.mark.safety
+class TestAsyncioQuickly:
+    project, create_inbox = TestAsyncio.project, TestAsyncio.create_inbox
+    test_commit_on_the_driver = TestAsyncio.test_commit_on_the_driver
+    test_swallowed_commit_error = TestAsyncio.test_swallowed_commit_error
+    test_failed_attempt = TestAsyncio.test_send_of_a_failed_attempt_is_not_inserted
+    test_savepoint_of_the_session = TestAsyncio.test_send_in_a_savepoint_of_the_session
+    test_nested_savepoints = TestAsyncio.test_sends_in_nested_savepoints_of_the_connection_keep_their_order
+    test_new_objects = TestAsyncio.test_sends_keep_their_order_when_new_objects_leave_the_session
+    test_repeat = InboxScenarios.test_repeat_is_skipped
+    test_caught_failure = ListScenarios.test_inner_middleware_that_retries_undoes_the_failed_call
+    test_failure_after_the_commit = InboxScenarios.test_message_has_succeeded_once_the_database_has_committed
 
 
 @pytest.mark.safety
