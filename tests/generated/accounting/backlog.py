@@ -73,8 +73,9 @@ class Wire(Relay):
     def __init__(self, broker):
         self.requests_left = None
         """After how many more of the client's requests the connection ends. The last one gets no answer."""
+        self.deliveries = []
+        """The client's socket and the frame of each of the broker's transfers."""
         self._silenced = None
-        self._first_delivery = None
         self._lock_of_client = threading.Lock()
         super().__init__(("127.0.0.1", broker.listen().port))
 
@@ -100,15 +101,15 @@ class Wire(Relay):
             broker.sendall(frame.data)
 
     def _pass_down(self, data, broker, client):
-        if self._first_delivery is None:
-            self._first_delivery = next(((client, each) for each in frames.read(data) if each.name == "transfer"), None)
+        if self.requests_left is None:  # decoding takes time, and a run that counts requests does not need it
+            self.deliveries += [(client, each) for each in frames.read(data) if each.name == "transfer"]
         with self._lock_of_client:
             if client is not self._silenced:
                 client.sendall(data)
 
     def take_back_first_delivery(self):
         """Release the delivery in the broker's name, as RabbitMQ 4.3 does at its consumer timeout."""
-        client, transfer = self._first_delivery
+        client, transfer = self.deliveries[0]
         released = frames.composite("released")
         self._inject(client, "disposition", transfer.channel, role=False, first=transfer.delivery_id, state=released)
 
@@ -131,6 +132,7 @@ class Backlog(ExitStack):
         for name in ("_MIN_FILL_SECONDS", "_MAX_FILL_SECONDS"):
             monkeypatch.setattr(f"jmsish.app.batching.{name}", TIMEOUT)
         monkeypatch.setattr("jmsish.app.flapping._MIN_SECONDS", 0.001)
+        monkeypatch.setattr("jmsish.app.policy._MIN_PAUSE_DELAY", 0.005)
         for name in ("sync", "aio"):
             monkeypatch.setattr(f"jmsish.{name}.worker.unit._MIN_RECOVERY_DELAY", 0.001)
         config = None if setup.emulation else CONFIG
@@ -151,7 +153,7 @@ class Backlog(ExitStack):
                 jms.send(destination, body, properties={"JMSXGroupID": self.setup.group_of(body)})
 
     def listen(self, act, source="in", **options):
-        @self.worker.listener(source, backoff=0, dead_letter="dead", **self.setup.options | options)
+        @self.worker.listener(source, **{"backoff": 0, "dead_letter": "dead"} | self.setup.options | options)
         def forward(body: str, context):
             self.calls.append((body, context.attempt))
             context.send("before", body)

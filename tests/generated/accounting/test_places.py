@@ -7,7 +7,7 @@ import pytest
 
 import jmsish
 from tests.generated.accounting.backlog import ENDS_CONNECTION, MAX_MESSAGE_SIZE, SETUPS, SMALL_QUEUE, Backlog
-from tests.support.app import TIMEOUT, blocking_api, take, wait_for
+from tests.support.app import TIMEOUT, blocking_api, run_until, take, wait_for
 from tests.support.scenarios.shared_commit_scenarios import begin_stop
 
 pytestmark = pytest.mark.safety
@@ -117,6 +117,21 @@ def test_retry_keeps_its_place_and_replaces_the_first_attempts_output(backlog, s
     assert sorted(backlog.calls) == sorted([*((body, 1) for body in setup.bodies), *((body, 2) for body in guilty)])
 
 
+@pytest.mark.parametrize("fault", [give_up, send_too_many])
+@pytest.mark.parametrize("name", ["batch", "shared commit", "rabbitmq"])
+def test_message_stays_while_its_dead_letter_exchange_has_no_subscriber(name, fault, monkeypatch):
+    with Backlog(jmsish, setup := SETUPS[name], monkeypatch) as backlog:
+        exchange = backlog.broker.declare_exchange("letters", type="fanout")
+        target = "/exchanges/letters/key" if setup.emulation else "topic://letters"
+        backlog.listen(only_for("b", fault), max_pause=0, max_backoff=0, dead_letter=target)
+        with backlog.worker as worker:
+            wait_for(lambda: "letters" in (worker.health.problem or "") or worker.health.dead_lettered)
+            exchange.bind("dead")
+            backlog.wait_until_empty()
+        assert backlog.read("dead") == ["b"]
+        assert {*backlog.read("after"), "b"} == set(setup.bodies)
+
+
 def send_to_small_queue(context):
     context.send("small", context.message.body)
 
@@ -124,7 +139,6 @@ def send_to_small_queue(context):
 @pytest.mark.parametrize("overflow", ["reject", "block"])
 @pytest.mark.parametrize("name", [name for name, setup in SETUPS.items() if setup.emulation is None])
 def test_full_queue_only_delays_its_messages(name, overflow, monkeypatch):
-    monkeypatch.setattr("jmsish.app.policy._MIN_PAUSE_DELAY", 0.005)
     with Backlog(jmsish, setup := SETUPS[name], monkeypatch, send_timeout=0.02) as backlog:
         backlog.broker.declare_queue("small", max_messages=2, overflow=overflow)
         backlog.send("small", "1", "2")
@@ -137,6 +151,22 @@ def test_full_queue_only_delays_its_messages(name, overflow, monkeypatch):
         assert sorted(backlog.read("small")) == [*"12bd"]
         backlog.check_output("before", setup.bodies)
         assert sorted(backlog.read("after")) == sorted(body for body, _ in backlog.calls) == sorted(setup.bodies)
+
+
+def test_group_waits_for_the_observers_of_its_previous_message(monkeypatch):
+    seen = []
+    with Backlog(jmsish, SETUPS["shared commit with groups"], monkeypatch) as backlog:
+        backlog.listen(lambda body, context: None)
+
+        @backlog.worker.observer
+        def outlast_the_other_group(context, error):
+            if context.message.body == "a":
+                wait_for(lambda: "d" in backlog.read("after"))
+                seen.extend(backlog.list_attempts("c"))
+
+        with backlog.worker:
+            backlog.wait_until_empty()
+    assert seen == []
 
 
 def cut_now(backlog):
@@ -216,6 +246,19 @@ def test_restart_repeats_no_output_and_keeps_the_order(backlog, setup, fault, pl
     for queue in ("before", "after"):
         backlog.check_output(queue, setup.bodies)
     assert all(backlog.list_attempts(body) == [1] for body in setup.bodies if body != place)
+
+
+@pytest.mark.parametrize("flow", [{"prefetch": 0}, {"prefetch": 0, "concurrency": 3}, {}], ids=str)
+def test_returned_messages_of_a_group_go_back_to_a_quorum_queue_together(flow, monkeypatch):
+    """The real queue, unlike its emulation, would put the first message behind those that were returned earlier."""
+    with Backlog(jmsish, SETUPS["rabbitmq"]._replace(options={}, bodies="ace"), monkeypatch, has_wire=True) as backlog:
+        backlog.listen(only_for("a", pause), backoff=3600, concurrency=3)
+        with backlog.worker:
+            wait_for(lambda: backlog.calls and backlog.broker.queue("in").acquired == 3)
+        backlog.worker = jmsish.Worker(backlog.wire.url)
+        backlog.listen(only_for("a", pause), backoff=3600, **flow)
+        run_until(backlog.worker, paused=1)
+        assert [transfer.payload[-1:] for _, transfer in backlog.wire.deliveries] == [b"a", b"c", b"e"] * 2
 
 
 class Exit(BaseException):

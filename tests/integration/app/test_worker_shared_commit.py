@@ -52,6 +52,17 @@ class TestBundledBroker(SharedCommitScenarios):
     pass
 
 
+@pytest.mark.safety
+class TestQuickly:
+    test_clean_stop = SharedCommitScenarios.test_clean_stop_commits_what_has_finished
+    test_stop_in_a_backoff = SharedCommitScenarios.test_stopping_listener_gives_back_a_message_that_waits_for_its_retry
+    test_stop_with_groups = (
+        SharedCommitScenarios.test_stopping_listener_keeps_only_what_waits_for_a_running_message_of_its_group
+    )
+    test_group = SharedCommitScenarios.test_next_message_of_a_group_waits_for_the_commit_and_the_observers
+    test_reply = SharedCommitScenarios.test_reply_follows_the_commit
+
+
 class SlowUplink(Relay):
     """Carries about a megabyte a second to the broker."""
 

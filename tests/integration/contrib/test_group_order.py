@@ -2,6 +2,7 @@
 
 import random
 import threading
+import time
 from contextlib import closing
 
 import pytest
@@ -13,6 +14,7 @@ from jmsish.contrib.relay import group_sender, sender
 from tests.support.app import TIMEOUT, take, take_bodies, wait_for
 from tests.support.outbox.scripted_broker import ScriptedBroker
 from tests.support.relay import Relay
+from tests.support.scenarios.outbox.delay_scenarios import HOUR, count_delayed
 from tests.support.scenarios.outbox.relay_scenarios import NUMBERS, intercept
 from tests.support.scenarios.outbox.server_scenarios import SHORT_TIMEOUT
 
@@ -222,6 +224,24 @@ def test_group_keeps_its_order_after_a_row_is_set_aside(project, answer):
         wait_for(lambda: project.waiting == 0)
     assert [body for body in broker.accepted if body != "1"] == ["a1", "a2", "a3"]
     assert len(project.errors) == 1
+
+
+@pytest.mark.safety
+def test_unconfirmed_row_is_not_repeated_when_a_row_of_another_destination_falls_due(project, monkeypatch):
+    real, hours = time.time, 0
+    monkeypatch.setattr(time, "time", lambda: real() + hours * HOUR)
+    project.send("audit", "late", delivery_delay=HOUR)
+    project.send("orders", "due later", delivery_delay=2 * HOUR)
+    with ScriptedBroker(lambda send: None) as broker, project.relay(broker.url, **NO_TRANSACTIONS):
+        wait_for(lambda: count_delayed(project) == 2)
+        hours = 1
+        wait_for(lambda: broker.unconfirmed)
+        hours = 2
+        wait_for(lambda: broker.unconfirmed[1:])
+        broker.on_send = lambda send: ACCEPTED
+        broker.confirm()
+        wait_for(lambda: not project.stored_rows())
+    assert broker.received == ["late", "due later"]
 
 
 @pytest.mark.slow

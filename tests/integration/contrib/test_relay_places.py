@@ -31,7 +31,9 @@ def store(project, large=(), size=100_000, missing=()):
     with project.transaction() as send:
         for name in ROWS:
             destination = "missing" if name in missing else "audit" if name[0] == "c" else "orders"
-            send(destination, name.ljust(size * (name in large)), properties={"JMSXGroupID": name[0]})
+            # The relay has a short cut for plain text, which a correlation ID rules out.
+            options = {"properties": {"JMSXGroupID": name[0]}, "correlation_id": name if name[1] in "13" else None}
+            send(destination, name.ljust(size * (name in large)), **options)
 
 
 def check(project, order, arrived, set_aside, may_repeat=False):

@@ -113,6 +113,12 @@ class ListScenarios:
         skips = [record for record in caplog.records if "it has been handled" in record.getMessage()]
         assert [(each.levelname, each.jmsish_message_id) for each in skips] == [("INFO", f"ID:{n}") for n in "bdb"]
 
+    def test_first_of_two_messages_with_one_key_is_handled_in_its_place(self, project, broker):
+        publish(broker, "orders", "a1", "b1", "a2", "c1", "b2")
+        worker, calls = create_store(project, broker.url, middleware=[project.inbox.with_key(lambda m: m.body[0])])
+        assert run_until(worker, 5).skipped == 2
+        assert sum(calls, []) == ["a1", "b1", "c1"]
+
     def test_ordinary_listener_honours_the_records_of_a_list(self, project, broker):
         store(project, broker, "abc")
         assert sorted(read_keys(project)) == sorted(map(key_of, "abc"))
