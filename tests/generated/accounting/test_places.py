@@ -8,12 +8,15 @@ import pytest
 import jmsish
 from tests.generated.accounting.backlog import ENDS_CONNECTION, MAX_MESSAGE_SIZE, SETUPS, SMALL_QUEUE, Backlog
 from tests.support.app import TIMEOUT, blocking_api, run_until, take, wait_for
+from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.shared_commit_scenarios import begin_stop
 
 pytestmark = pytest.mark.safety
 
 PLACES = ["a", "b", "d", "bc"]
 """The guilty messages: the first of the batch, one in the middle, the last, and two neighbours."""
+ORDERED = [name for name, setup in SETUPS.items() if setup.is_serial or setup.has_groups]
+"""Elsewhere, another unit may handle a redelivery while the call on the lost delivery is still running."""
 
 
 def fail(context):
@@ -202,7 +205,7 @@ def test_lost_connection_costs_no_message_and_no_attempt(backlog, setup, inciden
         backlog.check_output(queue, setup.bodies, may_repeat=not setup.is_transacted)
 
 
-@pytest.mark.parametrize(("api", "setup", "incident", "guilty"), combine([cut_now, lose_commit], "c"))
+@pytest.mark.parametrize(("api", "setup", "incident", "guilty"), combine([cut_now, lose_commit], "c", ORDERED))
 def test_lost_connection_neither_adds_nor_forgets_an_attempt(backlog, setup, incident, guilty):
     """The connection is lost in the last attempt but one, or with the next commit, which may be the dead letter's."""
     pending = [incident]
@@ -248,17 +251,34 @@ def test_restart_repeats_no_output_and_keeps_the_order(backlog, setup, fault, pl
     assert all(backlog.list_attempts(body) == [1] for body in setup.bodies if body != place)
 
 
-@pytest.mark.parametrize("flow", [{"prefetch": 0}, {"prefetch": 0, "concurrency": 3}, {}], ids=str)
-def test_returned_messages_of_a_group_go_back_to_a_quorum_queue_together(flow, monkeypatch):
+@pytest.mark.parametrize(("crashes", "prefetch"), [(1, 0), (1, None), (2, None)])
+@pytest.mark.parametrize("was_alone", [False, True])
+def test_returned_messages_of_a_group_go_back_to_a_quorum_queue_together(was_alone, crashes, prefetch, monkeypatch):
     """The real queue, unlike its emulation, would put the first message behind those that were returned earlier."""
-    with Backlog(jmsish, SETUPS["rabbitmq"]._replace(options={}, bodies="ace"), monkeypatch, has_wire=True) as backlog:
-        backlog.listen(only_for("a", pause), backoff=3600, concurrency=3)
-        with backlog.worker:
-            wait_for(lambda: backlog.calls and backlog.broker.queue("in").acquired == 3)
-        backlog.worker = jmsish.Worker(backlog.wire.url)
-        backlog.listen(only_for("a", pause), backoff=3600, **flow)
+    with Backlog(jmsish, SETUPS["rabbitmq"]._replace(options={}, bodies="a"), monkeypatch, has_wire=True) as backlog:
+        backlog.listen(only_for("a", pause), backoff=3600, max_deliveries=12, prefetch=prefetch)
+        if was_alone:
+            earlier = jmsish.Worker(backlog.broker.url)
+            earlier.listener("in", backoff=3600)(lambda message: pause(None))
+            run_until(earlier, paused=1)
+        backlog.send("in", "c", "e")
+        with Site(backlog.broker.listen().url, "in", "after", "dead") as site:
+            site.fail_deliveries(crashes, count=3)
         run_until(backlog.worker, paused=1)
-        assert [transfer.payload[-1:] for _, transfer in backlog.wire.deliveries] == [b"a", b"c", b"e"] * 2
+        assert [transfer.payload[-1:] for _, transfer in backlog.wire.deliveries] == [b"a", b"c", b"e"]
+
+
+def test_stop_commits_the_handled_messages_that_wait_briefly_for_room(monkeypatch):
+    with Backlog(jmsish, SETUPS["shared commit"], monkeypatch) as backlog:
+        backlog.broker.declare_queue("small", max_messages=1, overflow="block")
+        backlog.send("small", "1")
+        backlog.listen(only_for("b", send_to_small_queue))
+        with backlog.worker as worker:
+            wait_for(lambda: worker.health.processed == 4 and backlog.list_attempts("b"))
+            begin_stop(worker)
+            take(backlog.broker.listen().url, "dead", 0)  # some round trips, during which the stop can get ahead
+            backlog.broker.queue("small").purge()
+        assert backlog.read("small") == ["b"]
 
 
 class Exit(BaseException):

@@ -13,7 +13,7 @@ from tests.support.scenarios.outbox.inbox_list_scenarios import (
     replay,
     store,
 )
-from tests.support.scenarios.outbox.inbox_scenarios import run_until
+from tests.support.scenarios.outbox.inbox_scenarios import create_billing, run_until
 
 
 @pytest.mark.safety
@@ -44,6 +44,14 @@ def test_records_of_a_user_who_may_not_update_outlast_a_lost_answer_to_the_commi
     arm = once(lambda context: setattr(project.engine.dialect, "do_commit", commit_and_fail))
     health, _ = store(project, broker, names, arm, max_attempts=2)
     assert (health.skipped, health.dead_lettered, project.effects) == (len(names), 0, list(names))
+
+
+@pytest.mark.safety
+def test_replay_whose_first_attempt_fails_gets_another(project, broker):
+    store(project, broker, "ab", commit_on_driver(project))
+    replay(broker, 2)
+    health = run_until(create_billing(project, broker, before=lambda context: 1 / (context.attempt - 1)), 2)
+    assert health.dead_lettered == 0
 
 
 def test_key_that_is_not_hexadecimal_never_becomes_part_of_a_statement():

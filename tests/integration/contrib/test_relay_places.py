@@ -1,5 +1,7 @@
 """Each kind of refusal, at each place of a batch, in both orders. The relay sets aside only the guilty rows."""
 
+import itertools
+import time
 from collections import Counter
 
 import pytest
@@ -86,6 +88,19 @@ def test_one_refusal_for_each_of_several_rows_sets_none_aside(project, monkeypat
         with project.relay(broker.url, order=order, profile="solace", batch_size=6):
             wait_for(lambda: project.waiting == 0)
     check(project, order, broker.accepted, [], may_repeat=order == "group" and fault not in ("full", "missing"))
+
+
+def test_rows_that_are_due_together_keep_their_order_if_a_move_has_failed(project, monkeypatch, order):
+    now, moves = time.time(), itertools.count()
+    monkeypatch.setattr(time, "time", lambda: now)
+    project.send("orders", *"abcd", delivery_delay=60, properties={"JMSXGroupID": "g"})
+    with ScriptedBroker() as broker:
+        relay = project.relay(broker.url, order=order, profile="rabbitmq", batch_size=2)
+        with intercept(relay, "delay_rows", lambda move, *arguments: move(*arguments) if next(moves) else 1 / 0):
+            wait_for(lambda: project.waiting == 0)
+            now += 120
+            wait_for(lambda: not project.stored_rows())
+    assert broker.accepted == [*"abcd"]
 
 
 @pytest.mark.parametrize("guilty", [["a1"], ["a3", "c2"]], ids="+".join)

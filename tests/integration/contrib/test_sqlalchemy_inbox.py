@@ -267,6 +267,25 @@ def test_caught_failure_after_the_handlers_own_commit_leaves_nothing(project, br
     assert (project.effects, project.waiting) == (effects, int(writes_first))
 
 
+def test_retry_by_middleware_does_not_keep_what_the_failed_call_has_committed(project, broker):
+    failures = [KeyError]
+
+    def retry(context, call_next):
+        for _ in range(2):
+            context.state["db"].connection()  # as if to log the try
+            with suppress(KeyError):
+                return call_next()
+
+    def work(db, attempt):
+        db.add(Effect(name="a"))
+        db.commit()
+        if failures:
+            raise failures.pop()
+
+    handle_one(broker, project.inbox, work, [retry])
+    assert project.effects == ["a"]
+
+
 def test_handler_can_begin_its_own_transaction_inside_middleware(project, broker):
     def work(db, attempt):
         with db.begin():

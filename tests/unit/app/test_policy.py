@@ -1,11 +1,12 @@
 """The failure policy and the batch sizer, without a broker."""
 
 import builtins
+from types import SimpleNamespace
 
 import pytest
 
 import jmsish
-from jmsish.app.dead_letters import default_dead_letter_queue
+from jmsish.app.dead_letters import default_dead_letter_queue, narrow_composite
 from jmsish.app.policy import (
     Action,
     Cause,
@@ -17,6 +18,7 @@ from jmsish.app.policy import (
     classify_send,
 )
 from jmsish.client.vendor import Vendor
+from jmsish.destination import Queue
 
 ERROR = KeyError("sofa")
 
@@ -128,3 +130,8 @@ def test_outage_between_lost_connections_clears_the_message():
 
 def test_limit_of_the_client_does_not_count_against_a_message():
     assert classify_send(jmsish.ResourceAllocationError("cannot create a session")).cause is Cause.UNAVAILABLE
+
+
+@pytest.mark.parametrize("source", ["a,b", "a, queue://b", "queue://b ,a?consumer.priority=1"])
+def test_retry_from_a_composite_source_goes_only_to_its_own_queue(source):
+    assert narrow_composite(Queue(source), SimpleNamespace(jms_destination=Queue("b"))) == Queue("b")
