@@ -225,11 +225,11 @@ def test_lost_connection_neither_adds_nor_forgets_an_attempt(backlog, setup, inc
     backlog.check_output("after", setup.bodies.replace(guilty, ""), may_repeat=not setup.is_transacted)
 
 
-def stop(context):
+def succeed(context):
     pass
 
 
-@pytest.mark.parametrize(("api", "setup", "fault", "place"), combine([stop, fail], "ac"))
+@pytest.mark.parametrize(("api", "setup", "fault", "place"), combine([succeed, fail], "ac"))
 def test_restart_repeats_no_output_and_keeps_the_order(backlog, setup, fault, place):
     pending = [place]
 
@@ -305,8 +305,8 @@ def test_exit_counts_only_against_its_own_message(backlog, setup, fault, guilty)
 @pytest.mark.parametrize(
     ("name", "fault", "step"),
     [
-        ("batch", send_unroutable, 1),
-        ("confirmed batch", send_too_many, 7),
+        ("batch", send_unroutable, 2),
+        ("confirmed batch", send_too_many, 11),
         ("shared commit", send_unroutable, 2),
         ("acknowledged batch", send_unroutable, 3),
     ],

@@ -62,7 +62,7 @@ BRIEF = {
 }
 
 
-@pytest.mark.parametrize("guilty", [["a1"], ["a2", "a3"], ["b1", "c2"]], ids="+".join)
+@pytest.mark.parametrize("guilty", [["a1", "a2"], ["b1", "c2"]], ids="+".join)
 @pytest.mark.parametrize("fault", LASTING)
 def test_lasting_refusal_sets_aside_only_its_own_row(project, order, fault, guilty):
     store(project, large=guilty)

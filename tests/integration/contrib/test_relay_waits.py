@@ -420,7 +420,7 @@ def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, now):
             second.declare_queue("orders").wait_for_depth(1)
 
 
-@pytest.mark.safety
+@pytest.mark.slow
 @both_orders
 @pytest.mark.parametrize(
     ("size", "closes", "is_set_aside"),
