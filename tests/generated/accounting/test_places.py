@@ -120,6 +120,25 @@ def test_retry_keeps_its_place_and_replaces_the_first_attempts_output(backlog, s
     assert sorted(backlog.calls) == sorted([*((body, 1) for body in setup.bodies), *((body, 2) for body in guilty)])
 
 
+def reply_too_late(context):
+    context.send(context.message.jms_reply_to, "dropped, because the requester has gone")
+
+
+@pytest.mark.parametrize(("api", "setup", "fault", "place"), combine([reply_too_late], ["bd"]))
+def test_dropped_reply_costs_no_other_send(api, setup, fault, place, monkeypatch):
+    with blocking_api(api) as app, Backlog(app, setup._replace(bodies=""), monkeypatch) as backlog:
+        with jmsish.connect(backlog.broker.url) as connection:
+            session = connection.create_session()
+            producer, replies = session.create_producer("in"), session.create_temporary_queue()
+            for body in setup.bodies:
+                producer.send(body, reply_to=replies, properties={"JMSXGroupID": setup.group_of(body)})
+        backlog.listen(only_for(place, fault), max_attempts=1)
+        with backlog.worker:
+            backlog.wait_until_empty()
+        for queue in ("before", "after"):
+            backlog.check_output(queue, setup.bodies)
+
+
 @pytest.mark.parametrize("fault", [give_up, send_too_many])
 @pytest.mark.parametrize("name", ["batch", "shared commit", "rabbitmq"])
 def test_message_stays_while_its_dead_letter_exchange_has_no_subscriber(name, fault, monkeypatch):

@@ -70,8 +70,10 @@ def test_one_row_of_each_group_is_unconfirmed_at_a_time(project):
 
 
 @pytest.mark.safety
-def test_group_in_the_application_properties_of_a_forwarded_message_counts(project):
+@pytest.mark.parametrize("correlation_id", [None, "rules out the short cut for plain text"])
+def test_group_in_the_application_properties_of_a_forwarded_message_counts(project, correlation_id):
     message = jmsish.TextMessage("a1")
+    message.jms_correlation_id = correlation_id
     message._properties["JMSXGroupID"] = "a"  # as some other clients send it
     project.send("orders", message)
     store(project, "orders", "a2", "1")
@@ -150,16 +152,30 @@ def test_large_groups_go_into_transactions(project, broker, monkeypatch):
 
 
 @pytest.mark.safety
-def test_each_row_is_sent_once_if_only_some_go_into_a_transaction(project, broker):
-    large = [f"a{number}" for number in range(8)]
-    store(project, "orders", *large)
-    store(project, "audit", "b1", "b2")
-    with project.relay(broker.url, order="group"):
+@pytest.mark.parametrize("was_full", [False, True])
+def test_each_row_is_sent_once_if_only_some_go_into_a_transaction(project, broker, was_full):
+    """A small group is left out of the transaction, and so is a large one whose queue was recently full."""
+    counts = {"orders": 8, "audit": 2, "bills": 8}
+
+    def send_round():
+        with project.transaction() as send:
+            for name, count in counts.items():
+                for body in NUMBERS[:count]:
+                    send(name, body, properties={"JMSXGroupID": "g"})
+
+    broker.declare_queue("bills", max_messages=1 if was_full else 100, overflow="reject")
+    if was_full:
+        project.send("bills", *NUMBERS[:8], properties={"JMSXGroupID": "g"})
+    with project.relay(broker.url, order="group") as relay:
+        wait_for(lambda: relay.health.problem or not was_full)
+        broker.declare_queue("bills", max_messages=100, overflow="reject")
+        for _ in range(2):
+            wait_for(lambda: project.waiting == 0)
+            send_round()
         wait_for(lambda: project.waiting == 0)
-        store(project, "orders", "a8")
-        wait_for(lambda: project.waiting == 0)
-    assert take_bodies(broker.url, "orders", 9) == [*large, "a8"]
-    assert take_bodies(broker.url, "audit", 2) == ["b1", "b2"]
+    for name, count in counts.items():
+        rounds = 3 if was_full and name == "bills" else 2
+        assert [message.body for message in broker.queue(name).messages()] == NUMBERS[:count] * rounds
 
 
 @pytest.mark.safety

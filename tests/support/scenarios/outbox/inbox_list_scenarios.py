@@ -233,6 +233,13 @@ class ListScenarios:
         worker, calls = create_store(project, broker.url, commit_on_driver(project))
         assert (run_until(worker, 3).dead_lettered, spell(calls)) == (3, "abc")
 
+    def test_replay_removes_no_claim_of_another_message_in_its_list(self, project, broker):
+        store(project, broker, "ab", commit_on_driver(project))
+        publish(broker, "orders", take(broker.url, "orders.dead", 2)[0])
+        send(broker, "b")  # its sender repeats it, and nobody has decided to replay it
+        worker, calls = create_store(project, broker.url)
+        assert (run_until(worker, 2).dead_lettered, spell(calls), project.effects) == (1, "a", list("aab"))
+
     def test_claims_of_an_early_commit_outlast_the_process(self, project, broker):
         store(project, broker, "abc", commit_on_driver(project))
         take(broker.url, "orders.dead", 3)
