@@ -15,7 +15,10 @@ from tests.support.docs.pages import code_blocks, read
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("artemis-setups")]
 
-CORE, SECURITY, PAGING = code_blocks("docs/brokers/artemis.md", "xml")[1:4]
+CORE, SECURITY, PAGING = (
+    next(block for block in code_blocks("docs/brokers/artemis.md", "xml") if text in block)
+    for text in ("<management-message-rbac>", "mops.broker.listQueues", "<address-full-policy>")
+)
 _CELL = re.search(r"\| Every queue operation \|(.*?)\|", read("docs/reference/queue-operations.md"))[1]
 GRANTS = [
     (match, permission)
