@@ -67,8 +67,9 @@ def can_happen(fault, setup):
 def combine(faults, places, setups=SETUPS):
     """Return each possible combination. The threaded API is generated from the other, so the two take turns."""
     cases = [each for each in itertools.product(setups, faults, places) if can_happen(each[1], SETUPS[each[0]])]
+    marks = {"bc": pytest.mark.slow}
     return [
-        pytest.param(api, SETUPS[name], fault, place, id=f"{name}-{fault.__name__}-{place}")
+        pytest.param(api, SETUPS[name], fault, place, id=f"{name}-{fault.__name__}-{place}", marks=marks.get(place, ()))
         for api, (name, fault, place) in zip(itertools.cycle(["sync", "sync", "aio"]), cases)
     ]
 
@@ -325,9 +326,9 @@ def test_exit_counts_only_against_its_own_message(backlog, setup, fault, guilty)
     ("name", "fault", "step"),
     [
         ("batch", send_unroutable, 2),
-        ("confirmed batch", send_too_many, 11),
-        ("shared commit", send_unroutable, 2),
-        ("acknowledged batch", send_unroutable, 3),
+        pytest.param("confirmed batch", send_too_many, 11, marks=pytest.mark.slow),
+        pytest.param("shared commit", send_unroutable, 2, marks=pytest.mark.slow),
+        pytest.param("acknowledged batch", send_unroutable, 3, marks=pytest.mark.slow),
     ],
 )
 def test_connection_that_is_lost_in_any_wait_for_the_broker_blames_no_other_message(name, fault, step):

@@ -62,7 +62,7 @@ BRIEF = {
 }
 
 
-@pytest.mark.parametrize("guilty", [["a1", "a2"], ["b1", "c2"]], ids="+".join)
+@pytest.mark.parametrize("guilty", [["a1", "a2"], pytest.param(["b1", "c2"], marks=pytest.mark.slow)], ids="+".join)
 @pytest.mark.parametrize("fault", LASTING)
 def test_lasting_refusal_sets_aside_only_its_own_row(project, order, fault, guilty):
     store(project, large=guilty)
@@ -72,7 +72,9 @@ def test_lasting_refusal_sets_aside_only_its_own_row(project, order, fault, guil
     check(project, order, broker.accepted, guilty, may_repeat=order == "group" and fault != "too large")
 
 
-@pytest.mark.parametrize("refused", [["a1", "a2"], ["b1", "c1", "a5"]], ids="+".join)
+@pytest.mark.parametrize(
+    "refused", [["a1", "a2"], pytest.param(["b1", "c1", "a5"], marks=pytest.mark.slow)], ids="+".join
+)
 @pytest.mark.parametrize("fault", BRIEF)
 def test_one_refusal_for_each_of_several_rows_sets_none_aside(project, monkeypatch, order, fault, refused):
     # An error that ends the connection says nothing about a row, even without a grace period.

@@ -318,7 +318,7 @@ def test_publication_that_a_broker_releases_counts_as_sent(project, order):
     assert (broker.received, project.errors) == (["a"], [])
 
 
-@pytest.mark.safety
+@pytest.mark.slow
 @both_orders
 @pytest.mark.parametrize(
     ("condition", "max_pause", "seconds", "is_set_aside"),
