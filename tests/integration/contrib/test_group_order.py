@@ -331,7 +331,7 @@ def test_retry_is_not_blamed_if_another_row_ends_the_connection(project):
     assert project.sql("SELECT destination FROM jmsish_outbox") == ["queue://audit"]
 
 
-@pytest.mark.safety
+@pytest.mark.slow
 def test_neither_of_two_unconfirmed_rows_is_blamed_for_the_end_of_the_connection(project):
     closes = [TOO_LARGE] * 2  # for the first sends, and for their retries
 

@@ -105,7 +105,7 @@ def test_rows_that_are_due_together_keep_their_order_if_a_move_has_failed(projec
     assert broker.accepted == [*"abcd"]
 
 
-@pytest.mark.parametrize("guilty", [["a1"], ["a3", "c2"]], ids="+".join)
+@pytest.mark.parametrize("guilty", [pytest.param(["a1"], marks=pytest.mark.slow), ["a3", "c2"]], ids="+".join)
 @pytest.mark.parametrize("fault", ["large", "missing"])
 @pytest.mark.parametrize("query", ["delete_rows", "set_aside"])
 def test_failed_transaction_and_failed_query_repeat_no_row(project, monkeypatch, order, fault, guilty, query):
