@@ -12,6 +12,13 @@ import pytest_timeout
 _SETTINGS = pytest.StashKey()
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_cmdline_main(config):
+    # With --dist loadgroup, xdist would give the test that hangs to one new process after another.
+    if config.getoption("maxworkerrestart", None) is None:
+        config.option.maxworkerrestart = "0"
+
+
 def _exit_at_next_timeout(item):
     settings = item.stash[_SETTINGS]
     signal.signal(signal.SIGALRM, lambda *_: pytest_timeout.timeout_timer(item, settings))  # prints the stacks too
