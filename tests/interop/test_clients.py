@@ -36,15 +36,10 @@ def test_proton_rolls_back_unsettled_retirements(url: str, queue: str) -> None:
 
 
 def test_qpid_jms_session_close_rolls_back(url: str, queue: str) -> None:
-    """The messages return in order, and the received one is counted as redelivered.
-
-    If the broker resends them between the rollback and the end of the session, all are counted once more, because
-    the default outcome of Qpid JMS is modified(delivery-failed).
-    """
+    """The messages return in order, and only the received one is counted as redelivered."""
     result = QPID_JMS.run(url, "drop", queue)
     assert result["received"] == [["m1", 0]]
-    assert [body for body, _ in result["left"]] == ["m1", "m2", "m3"]
-    assert [count for _, count in result["left"]] in ([1, 0, 0], [2, 1, 1])
+    assert result["left"] == [["m1", 1], *([f"m{number}", 0] for number in range(2, 11))]
 
 
 @pytest.mark.parametrize("peer", ALL, ids=str)

@@ -191,11 +191,12 @@ public final class JmsPeer {
         seen.add("\"correlated\": " + request.getJMSMessageID().equals(answered.getJMSCorrelationID()));
     }
 
-    // Closes a session with an open transaction. Qpid JMS rolls back, releases unread messages and ends the session
-    // with credit outstanding, so messages resent in the meantime get the link's default outcome.
+    // Closes a session with an open transaction. Qpid JMS rolls back, releases unread messages and ends the session.
+    // The messages use up the prefetch of ten. With credit left, the broker could resend some of them before the end,
+    // and those would be counted once more by the link's default outcome.
     private void drop(Connection connection) throws JMSException {
         Session plain = connection.createSession();
-        fill(plain, queueName, "m1", "m2", "m3");
+        fill(plain, queueName, "m1", "m2", "m3", "m4", "m5", "m6", "m7", "m8", "m9", "m10");
         Session session = connection.createSession(true, Session.SESSION_TRANSACTED);
         see("received", take(session.createConsumer(session.createQueue(queueName)), 1));
         session.close();
