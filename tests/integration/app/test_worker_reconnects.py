@@ -31,12 +31,13 @@ def stop_clock(monkeypatch):
         monkeypatch.setattr(f"jmsish.{api}.worker.unit.monotonic", itertools.count(0, 1e-9).__next__)
 
 
-def lose_connection(worker, delays):
-    """Cut the connection of an idle worker, and wait until it is idle again."""
+def lose_connection(worker, delays, units=1):
+    """Cut the connection of an idle worker, and wait until each unit has noticed that and the worker is healthy."""
     supervisor, count = worker._supervisor, len(delays)
     wait_for(supervisor.read_idle)
     cut(getattr(worker, "_target", worker))  # The asyncio worker is inside a blocking wrapper.
-    wait_for(lambda: len(delays) > count and worker.health.healthy)
+    # Each unit's first wait after a loss is 0.1 seconds. One that has not noticed the loss yet still looks idle.
+    wait_for(lambda: delays[count:].count(0.1) >= units and worker.health.healthy)
 
 
 @pytest.mark.slow
@@ -94,7 +95,7 @@ def test_units_wait_for_the_same_moment(app, broker, jms, delays, monkeypatch):
     with worker:
         for _ in range(6):
             delays.clear()
-            lose_connection(worker, delays)
+            lose_connection(worker, delays, units=4)
         wait_for(worker._supervisor.read_idle)
     longest = sorted(delays)[-4:]
     assert longest[0] > 1
