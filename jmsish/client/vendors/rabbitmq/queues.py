@@ -132,13 +132,15 @@ class QueueManager:
         info = yield from self.find(name)
         if was_missing := info is None:
             queue, query = {"durable": True, "arguments": arguments}, "?strict" * is_strict  # RabbitMQ ignores a query.
-            status, body = yield from self._put(name, queue, ("409",), waits, query)
+            # If the queue appears during the request, RabbitMQ can answer 400 and claim that its node is down.
+            status, body = yield from self._put(name, queue, ("400", "409"), waits, query)
             if status == "201":
                 return _read_info(body)._replace(is_new=True)
             info = yield from self.find(name)  # Another client was faster.
             if info is None:
-                reason = body if status == "409" else "another client has deleted it"
-                raise JMSError(f"cannot declare the queue {name!r}: {reason}", scope="link")
+                refusal = None if status.startswith("2") else str(body)
+                text = f"cannot declare the queue {name!r}: {refusal or 'another client has deleted it'}"
+                raise JMSError(text, scope="link", description=refusal)
         assert info is not None
         # A sender may have no permission to read, so it checks only a queue that it knows to be new.
         if (will_read or was_missing) and info.type == "quorum" and not (info.messages or info.consumers):
