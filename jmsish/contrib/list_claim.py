@@ -59,13 +59,13 @@ class ListClaim(Claim):
     """One attempt's claim to the keys of a list. ``key`` is one of them, and stands for all in the checks.
 
     Args:
-        keys: The keys, each with the one that an earlier release would have used, if that differs.
+        keys: The keys, each with its form without a client ID or type, if that differs.
         expires_at: When the confirmed records may be deleted.
         replayed: The keys of the messages that an operator has just sent back from the dead-letter queue.
 
     Attributes:
         keys: Those that are not known to be repeats.
-        found_earlier: The keys that were left out because of an earlier release's record.
+        found_earlier: The keys that were left out because of a record without a client ID or type.
     """
 
     def __init__(self, keys: Mapping[str, str | None], expires_at: int, replayed: Collection[str]) -> None:
@@ -119,7 +119,7 @@ class ListClaim(Claim):
                 del self.keys[key]
 
     def _leave_out_earlier(self, sql: SQL) -> bool:
-        """Leave out the keys that an earlier release has recorded, and return whether there were any."""
+        """Leave out the keys that are recorded without a client ID or type, and return whether there were any."""
         earlier = {earlier_key: key for key, earlier_key in self.keys.items() if earlier_key is not None}
         existing = _read_expiries(sql, earlier) if earlier else {}
         found = [earlier[each] for each, expires_at in existing.items() if not is_claim(expires_at)]
