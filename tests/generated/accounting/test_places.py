@@ -39,6 +39,10 @@ def send_unroutable(context):
     context.send("unbound", "refused by the broker")
 
 
+def send_without_binding(context):
+    context.send("/exchanges/amq.direct/unbound", "released by RabbitMQ")
+
+
 def send_unroutable_and_too_large(context):
     send_unroutable(context)
     context.send("small", "refused by the client".ljust(MAX_MESSAGE_SIZE))
@@ -50,7 +54,13 @@ def send_too_many(context):
 
 
 HANDLER_FAULTS = {fail: 2, give_up: 1, pause: 0}
-SEND_FAULTS = {send_to_missing_queue: 2, send_unroutable: 2, send_unroutable_and_too_large: 2, send_too_many: 0}
+SEND_FAULTS = {
+    send_to_missing_queue: 2,
+    send_unroutable: 2,
+    send_without_binding: 2,
+    send_unroutable_and_too_large: 2,
+    send_too_many: 0,
+}
 """The attempts that each fault uses, of two. A pause uses none, and ends at once in a dead letter."""
 
 
@@ -61,6 +71,8 @@ def only_for(guilty, fault):
 def can_happen(fault, setup):
     if fault is send_too_many:
         return setup.is_transacted
+    if fault is send_without_binding:
+        return setup.emulation == "rabbitmq"
     return fault not in SEND_FAULTS or setup.emulation is None
 
 

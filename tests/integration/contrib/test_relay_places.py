@@ -29,10 +29,10 @@ def _short_waits(monkeypatch):
         monkeypatch.setattr(module, "_MAX_RETRY_DELAY", 0.005)
 
 
-def store(project, large=(), size=100_000, missing=()):
+def store(project, large=(), size=100_000, missing=(), nowhere="missing"):
     with project.transaction() as send:
         for name in ROWS:
-            destination = "missing" if name in missing else "audit" if name[0] == "c" else "orders"
+            destination = nowhere if name in missing else "audit" if name[0] == "c" else "orders"
             # The relay has a short cut for plain text, which a correlation ID rules out.
             options = {"properties": {"JMSXGroupID": name[0]}, "correlation_id": name if name[1] in "13" else None}
             send(destination, name.ljust(size * (name in large)), **options)
@@ -90,6 +90,19 @@ def test_one_refusal_for_each_of_several_rows_sets_none_aside(project, monkeypat
         with project.relay(broker.url, order=order, profile="solace", batch_size=6):
             wait_for(lambda: project.waiting == 0)
     check(project, order, broker.accepted, [], may_repeat=order == "group" and fault not in ("full", "missing"))
+
+
+@pytest.mark.parametrize("scheme", ["queue", "topic"])
+def test_row_without_a_binding_is_set_aside_unless_it_is_for_a_topic(project, order, scheme):
+    unbound = ["a1", "a3", "c2"]
+    store(project, missing=unbound, nowhere=f"{scheme}:///exchanges/amq.direct/unbound")
+    with jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
+        queues = [broker.declare_queue(name) for name in ("orders", "audit")]
+        with project.relay(broker.url, order=order):
+            wait_for(lambda: project.waiting == 0)
+        arrived = [message.body for queue in queues for message in queue.messages()]
+    assert [decode_row(row).body for row in project.stored_rows()] == (unbound if scheme == "queue" else [])
+    assert sorted(arrived, key=lambda name: name[0]) == sorted(set(ROWS) - set(unbound))
 
 
 def test_rows_that_are_due_together_keep_their_order_if_a_move_has_failed(project, monkeypatch, order):
