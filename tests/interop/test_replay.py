@@ -6,7 +6,7 @@ import jmsish
 from jmsish.cli.main import main
 from tests.interop.support import TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, slow, wait_until
 from tests.interop.test_artemis_differences import core_client
-from tests.support.app import take
+from tests.support.app import run_until, take
 from tests.support.cli.subscriptions import unique
 from tests.support.scenarios.replay_scenarios import ReplayScenarios
 from tests.support.scenarios.replay_scenarios import advance_clients_clock as advance_clients_clock
@@ -86,6 +86,30 @@ def test_poll_finds_every_queued_message_on_classic(url, connection, queue, pref
     bodies = [str(number) for number in range(1000)]
     fill(url, queue, bodies)
     assert drain(connection.create_session().create_consumer(queue, prefetch=prefetch), 1) == bodies
+
+
+@on_brokers("artemis", *slow("classic", "classic-defaults"))
+def test_brokers_letter_does_not_follow_a_workers_older_record(server, url, connection, create_queue):
+    orders, invoices = create_queue(), create_queue()
+    worker = jmsish.Worker(url)
+    worker.listener(orders, max_attempts=1)(lambda message: 1 / 0)
+    connection.create_session().create_producer(orders).send("order", properties={"test": orders})
+    run_until(worker, dead_lettered=1)
+    assert main(["move", url, f"{orders}.dead"]) == 0
+    forward_one(connection, orders, invoices)
+    with connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT) as session:
+        message = session.create_consumer(invoices).receive(TIMEOUT)
+        message.set_int_property("JMS_AMQP_ACK_TYPE", 2)  # rejected
+        message.acknowledge()
+    selector, session = f"test = '{orders}'", connection.create_session()
+    wait_until(lambda: list(session.create_browser(server.dead_letter_queue, selector)), "the dead letter")
+
+    status = main(["move", url, server.dead_letter_queue, "--selector", selector])
+    assert drain_queue(url, orders) == []
+    if server.name == "artemis":
+        assert drain_queue(url, invoices, 1) == ["order"]
+    else:  # Classic records no source.
+        assert status == 1
 
 
 def forward_one(connection, source, target):
