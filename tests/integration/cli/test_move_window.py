@@ -1,5 +1,6 @@
 """`jmsish move --window` on the bundled broker, which also emulates RabbitMQ."""
 
+import signal
 from concurrent.futures import Future
 
 import pytest
@@ -8,7 +9,7 @@ import jmsish
 from jmsish.cli import move_window
 from jmsish.cli.main import main
 from tests.support.cli.commands import bodies
-from tests.support.scenarios.window_scenarios import BODIES, WINDOW, WindowScenarios, create_route
+from tests.support.scenarios.window_scenarios import BODIES, WINDOW, WindowScenarios, call_after_send, create_route
 
 pytestmark = pytest.mark.slow
 
@@ -101,3 +102,11 @@ def test_move_with_transactions_says_that_it_ignores_the_flag(broker, capsys):
     assert main(route.command) == 0
     assert "--window has no effect" in capsys.readouterr().err
     assert bodies(broker, "r") == BODIES
+
+
+def test_stop_signal_commits_the_batch_in_hand(broker, monkeypatch, capsys):
+    create_route("target", broker.url, "q", "r").fill()
+    call_after_send(monkeypatch, "050", lambda: signal.raise_signal(signal.SIGINT))
+    assert main(["move", broker.url, "q", "r"]) == 130
+    assert capsys.readouterr().out == "51 to queue://r\n"
+    assert bodies(broker, "q") == BODIES[51:]

@@ -94,6 +94,14 @@ class WindowScenarios:
         assert len(moved) <= 50 + WINDOW
         assert moved + sorted(left) == BODIES
 
+    def test_stop_signal_without_a_window_finishes_the_messages_in_hand(self, route, monkeypatch):
+        route.fill()
+        call_after_send(monkeypatch, "050", lambda: signal.raise_signal(signal.SIGINT))
+        assert main(["move", route.url, route.source, *route.arguments]) == 130
+        moved, left = route.take_all(at_least=51)
+        assert moved == BODIES[:51]
+        assert sorted(left) == BODIES[51:]
+
     @pytest.mark.slow
     def test_kill_loses_nothing(self, route):
         route.fill()
