@@ -12,7 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from jmsish.client.consumer import ClientConsumer
-from jmsish.client.operations import Interrupted, Procedure
+from jmsish.client.operations import Procedure
+from jmsish.client.vendors.artemis.spare import SpareLink
 from jmsish.errors import JMSError, JMSSecurityError
 
 Deadlines = Callable[[], float | None]
@@ -25,37 +26,18 @@ def peek_first(consumer: ClientConsumer, deadlines: Deadlines) -> Procedure[list
     has_ended = consumer.link is None or not consumer.session.is_active
     if has_ended or queue in connection.unbrowsable:
         return None
-    peek = _Peek(consumer)
+    spare = SpareLink(consumer)
+    spare.browsing = consumer.subscription is None
     try:
-        return (yield from peek.fetch_first(deadlines))
+        yield from spare.open(deadlines())
+        if (link := spare.link) is None:
+            return None
+        spare.drain.announce_requeue()  # This discards a body that would be streamed.
+        yield from spare.fetch(deadlines(), credit=1)
+        return [each.payload for each in spare.buffer] if spare.link is link else None
     except JMSError as error:
-        if isinstance(error, JMSSecurityError) and peek.browsing:
+        if isinstance(error, JMSSecurityError) and spare.browsing:
             connection.unbrowsable.add(queue)
         return None
     finally:
-        peek.abandon()
-
-
-class _Peek(ClientConsumer):
-    """A link for one drain. The application never hears of it, and a reconnect does not restore it."""
-
-    def __init__(self, model: ClientConsumer) -> None:
-        super().__init__(
-            model.session, model.destination, prefetch=0, selector=model.selector, subscription=model.subscription
-        )
-        self.browsing = model.subscription is None
-
-    def fetch_first(self, deadlines: Deadlines) -> Procedure[list[bytes] | None]:
-        self.request_link()
-        yield self.attached, deadlines()
-        if (link := self.link) is None:
-            return None
-        self.drain.announce_requeue()  # This discards a body that would be streamed.
-        yield from self.drain.wait(self.drain.start(link, credit=1), deadlines())
-        return [each.payload for each in self.buffer] if self.link is link else None
-
-    def fail_and_report(self, error: JMSError) -> None:
-        self.fail(error)
-
-    def on_interrupted(self, interruption: Interrupted) -> None:
-        self.fail(interruption)
+        spare.abandon()

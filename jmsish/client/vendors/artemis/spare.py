@@ -1,0 +1,47 @@
+"""A further link to a consumer's queue, which the order rule uses for a moment."""
+
+from __future__ import annotations
+
+from jmsish.client.consumer import ClientConsumer
+from jmsish.client.operations import Interrupted, Procedure
+from jmsish.errors import JMSError
+
+
+class SpareLink(ClientConsumer):
+    """Reads what `model` reads. The application never hears of the link, and a reconnect does not restore it."""
+
+    def __init__(self, model: ClientConsumer, priority: int = 0) -> None:
+        super().__init__(
+            model.session,
+            model.destination,
+            prefetch=0,
+            selector=model.selector,
+            priority=priority,
+            subscription=model.subscription,
+        )
+
+    def open(self, deadline: float | None) -> Procedure[None]:
+        self.request_link()
+        yield self.attached, deadline
+        self.drain.withhold_credit()
+
+    def fetch(self, deadline: float | None, credit: int = 0) -> Procedure[None]:
+        """Drain the link, with at least this much credit."""
+        yield from self.drain.wait(self.drain.start(self.link, credit=credit), deadline)
+
+    def return_all(self, deadline: float | None) -> Procedure[None]:
+        """Detach, and wait until the queue has the messages again."""
+        has_messages = bool(self.buffer)
+        self.abandon()
+        yield self.ended, deadline
+        if has_messages and self.session.is_active and not self.session.is_interrupted:
+            yield self.session.round_trip(), deadline  # Artemis responds to the detach before it requeues.
+
+    def detach(self, *, is_awaited: bool = True) -> None:
+        super().detach()  # Artemis would never answer a detach that arrived together with the attach.
+
+    def fail_and_report(self, error: JMSError) -> None:
+        self.fail(error)
+
+    def on_interrupted(self, interruption: Interrupted) -> None:
+        self.fail(interruption)
