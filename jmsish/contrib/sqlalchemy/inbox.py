@@ -9,6 +9,7 @@ import asyncio
 import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from sqlalchemy import Connection, Engine, QueuePool
@@ -31,7 +32,7 @@ from jmsish.contrib.inbox import Attempt, Inbox
 from jmsish.contrib.list_claim import ClaimAgain
 from jmsish.contrib.sql import SQL
 from jmsish.contrib.sqlalchemy import tables
-from jmsish.contrib.sqlalchemy.handler_session import SESSION_OPTIONS, HandlerSession
+from jmsish.contrib.sqlalchemy.handler_session import SESSION_OPTIONS, HandlerSession, insert_rows
 from jmsish.contrib.sqlalchemy.sql import ConnectionSQL
 from jmsish.contrib.sqlalchemy.storage import select_state
 from jmsish.contrib.storage import State
@@ -121,6 +122,8 @@ class EngineInbox(_BaseInbox):
             try:
                 return self._handle(connection, attempt, call_next)
             finally:
+                if attempt.has_late_sends:
+                    _store_late_sends(connection, attempt)
                 if attempt.needs_cleanup:
                     _clean_up(connection, attempt)
                 with suppress(Exception):  # the rollback on a lost connection must not hide the reason
@@ -187,9 +190,13 @@ class AsyncEngineInbox(_BaseInbox):
                         await self._close(connection, attempt)
 
     async def _close(self, connection: AsyncConnection, attempt: Attempt) -> None:
+        timeout = attempt.context._listener.timeout
         try:
+            if attempt.has_late_sends:
+                with suppress(asyncio.TimeoutError):  # the worker makes the sends
+                    await wait_for(connection.run_sync(_store_late_sends, attempt), timeout)
             if attempt.needs_cleanup:
-                await wait_for(connection.run_sync(_clean_up, attempt), attempt.context._listener.timeout)
+                await wait_for(connection.run_sync(_clean_up, attempt), timeout)
         finally:
             await connection.__aexit__(None, None, None)  # unlike close(), this survives a cancellation
 
@@ -293,6 +300,12 @@ def _withdraw_claim(connection: Connection, attempt: Attempt) -> bool:
         if was_committed := attempt.access.withdraw():
             connection.commit()
     return was_committed
+
+
+def _store_late_sends(connection: Connection, attempt: Attempt) -> None:
+    with suppress(Exception):  # a hook may have begun a transaction, which the close would roll back too
+        connection.rollback()
+    attempt.store_late_sends(connection.begin, partial(insert_rows, connection))
 
 
 def _clean_up(connection: Connection, attempt: Attempt) -> None:

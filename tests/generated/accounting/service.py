@@ -4,7 +4,6 @@ import asyncio
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import NamedTuple
 
 import jmsish
@@ -104,7 +103,7 @@ class Service:
                 if self.ledger.take_ending([call.item for call in calls]):
                     self.database.end_transaction(context.state.get("db"), calls[0].number)
                 for _, item, number, _ in calls if self.database is not None else ():
-                    self.database.record(context, item, number, partial(self._after_commit, number, item))
+                    self.database.record(context, item, number, self._create_hook(context, item, number))
                 if self.system.sends_directly:
                     return self._finish_directly(context, calls)
                 return self._finish(context, calls)
@@ -118,7 +117,7 @@ class Service:
                 if self.ledger.take_ending([call.item for call in calls]):
                     await context.state["db"].run_sync(self.database.end_transaction, calls[0].number)
                 for _, item, number, _ in calls if self.database is not None else ():
-                    await self.database.record_async(context, item, number, partial(self._after_commit, number, item))
+                    await self.database.record_async(context, item, number, self._create_hook(context, item, number))
                 if self.system.sends_directly:
                     return await asyncio.to_thread(self._finish_directly, context, calls)
                 return self._finish(context, calls)
@@ -186,12 +185,16 @@ class Service:
         repeats_ids = features.database is not None or features.retry == "requeue"
         return not self._has_rivals and features.faults != "restarts" and not repeats_ids
 
-    def _after_commit(self, number, item):
-        # Middleware may have caught this call's failure, and SQLAlchemy does not tie a hook to a savepoint.
-        if self.features.middleware not in ("retry-inside", "catch-inside"):
-            if not self.database.query(f"SELECT 1 FROM effects WHERE number = {number}"):
-                self.ledger.problems.append(f"the hook of {item} ran before its commit")
-        raise RuntimeError("the hook failed")
+    def _create_hook(self, context, item, number):
+        def after_commit():
+            # Middleware may have caught this call's failure, and SQLAlchemy does not tie a hook to a savepoint.
+            if self.features.middleware not in ("retry-inside", "catch-inside"):
+                if not self.database.query(f"SELECT 1 FROM effects WHERE number = {number}"):
+                    self.ledger.problems.append(f"the hook of {item} ran before its commit")
+            context.send(self.system.receipts, json=number)
+            raise RuntimeError("the hook failed")
+
+        return after_commit
 
     def _finish(self, context, calls):
         """Make the sends of each item, and then succeed or fail. Return the reply."""

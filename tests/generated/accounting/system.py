@@ -74,6 +74,8 @@ class System:
         can_replay = features.source == "queue" or (self.has_durable_source and (self._can_move or features.database))
         self.ledger = Ledger(choose, names, can_replay, catches=features.middleware == "catch-inside")
         self.sink = self._declare_sink()
+        self.receipts = self.declare("receipts") if features.session == "hooks" else None
+        """Where each commit hook sends the number of its call."""
         self.sends_directly = features.list_size is not None and self.database is None
         """Whether the handlers lack `context.send`, and use `template` and `direct_outputs` instead."""
         self.template = stack.enter_context(jmsish.JMSTemplate(self.url)) if self.sends_directly else None
@@ -240,6 +242,8 @@ class System:
             wait_for(lambda: not (self._collect() or self.database.query("SELECT id FROM jmsish_outbox")))
         self._collect()
         self._check()
+        if self.receipts is not None:
+            self._check_receipts(patience)
         if self.features.incident:
             self._run_incident()
         if self.features.full_output:
@@ -422,6 +426,14 @@ class System:
         with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
             status = run_command(["move", self.url, self._replay_queue, *targets, *window])
         assert status == 0, output.getvalue()
+
+    def _check_receipts(self, patience):
+        """Check that the hook of each call that has committed has got its send through."""
+        missing = {number for numbers in self.ledger.outputs.values() for number in numbers}
+        with self._session.create_consumer(self.receipts) as consumer:
+            while missing and (receipt := consumer.receive(patience)) is not None:
+                missing.discard(receipt.json())
+        assert not missing, f"the sends of commit hooks were lost: {sorted(missing)}"
 
     def _check(self):
         features, ledger = self.features, self.ledger

@@ -36,6 +36,7 @@ class TestQuickly:
     create_inbox = SessionScenarios.create_inbox
     test_commit_that_does_nothing = SessionScenarios.test_message_fails_if_the_sessions_commit_does_not_commit
     test_swallowed_commit_error = SessionScenarios.test_message_is_retried_if_the_sessions_commit_swallows_an_error
+    test_kinds_of_hook = SessionScenarios.test_each_kind_of_commit_hook_sends_once
     test_close_under_a_retry = SessionScenarios.test_close_ignores_the_error_that_middleware_is_retrying
 
 
@@ -81,6 +82,8 @@ class TestAsyncioQuickly:
     test_nested_savepoints = TestAsyncio.test_sends_in_nested_savepoints_of_the_connection_keep_their_order
     test_new_objects = TestAsyncio.test_sends_keep_their_order_when_new_objects_leave_the_session
     test_repeat = InboxScenarios.test_repeat_is_skipped
+    test_send_from_a_hook = InboxScenarios.test_sends_from_commit_hooks_survive_a_lost_connection
+    test_hook_and_silent_database = TestAsyncio.test_worker_makes_the_send_of_a_hook_if_the_database_falls_silent
     test_caught_failure = ListScenarios.test_inner_middleware_that_retries_undoes_the_failed_call
     test_failure_after_the_commit = InboxScenarios.test_message_has_succeeded_once_the_database_has_committed
 

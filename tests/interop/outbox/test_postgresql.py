@@ -44,6 +44,7 @@ QUICK_IN_DJANGO = (
     "test_tenant_that_outer_middleware_selects",
     "test_pool_that_is_too_small_is_warned_of_and_reported",
     "test_handlers_without_the_inbox_survive_an_outage",
+    "commit_hook",
     "test_repeats_are_left_out_of_a_list",
     "test_list_costs_a_fixed_number_of_statements",
 )

@@ -60,6 +60,11 @@ class Project:
             for body in bodies:
                 send(destination, body, **options)
 
+    def pretend_relay(self):
+        """Record a relay's lease, although none runs, so that the outbox keeps its rows."""
+        self.sql("DELETE FROM jmsish_state")
+        self.sql("INSERT INTO jmsish_state VALUES (1, 1, 'another relay', 9000000000000)")
+
     def add_effect(self, context, name):
         self.execute(context, f"INSERT INTO effects VALUES ('{name}')")
 

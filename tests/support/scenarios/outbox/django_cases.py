@@ -428,6 +428,25 @@ def test_block_that_a_handler_leaves_open_does_not_acknowledge_an_uncommitted_me
     assert (run_until(worker, 1).dead_lettered, project.effects) == (1, [])
 
 
+def test_outer_transaction_stores_the_send_of_a_commit_hook_but_not_its_own(project, broker):
+    def enclose(context, call_next):
+        with transaction.atomic():
+            call_next()
+            context.send("audit", "a")
+
+    project.pretend_relay()
+    worker = project.worker(broker.url)
+
+    @worker.listener("orders", middleware=[enclose, project.inbox])
+    def bill(order: str, context):
+        transaction.on_commit(lambda: context.send("receipts", order))
+
+    publish(broker, "orders", "a")
+    run_until(worker, 1)
+    assert [row.destination for row in project.stored_rows()] == ["queue://receipts"]
+    assert take_bodies(broker.url, "audit") == ["a"]
+
+
 def test_commit_on_the_driver_inside_an_outer_transaction_is_dead_lettered_and_can_be_replayed(project, broker):
     def in_transaction(context, call_next):
         with transaction.atomic():

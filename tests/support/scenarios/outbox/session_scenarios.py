@@ -11,6 +11,7 @@ import sqlalchemy
 from sqlalchemy import event, text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
+from sqlalchemy.util import await_only
 
 import jmsish
 from jmsish.contrib.sqlalchemy import Outbox
@@ -141,6 +142,30 @@ class SessionScenarios:
     def create_inbox(self, project, session_class):
         argument = "class_" if project.sessionmaker is sqlalchemy.orm.sessionmaker else "sync_session_class"
         return Outbox(project.app_engine, sessionmaker=project.sessionmaker(**{argument: session_class})).inbox
+
+    @pytest.mark.parametrize("has_relay", [True, False])
+    @pytest.mark.parametrize("hook", ["subclass", "transaction end", "connection"])
+    def test_each_kind_of_commit_hook_sends_once(self, project, broker, hook, has_relay):
+        class Publishing(Session):
+            def commit(self):
+                super().commit()
+                if hook == "subclass":
+                    self.execute(text("SELECT 1"))
+                    self.info["send"]()
+
+        def work(context):
+            db = context.state["db"]
+            send = db.info["send"] = lambda *_: context.send("receipts", "a")
+            if hook == "connection":
+                event.listen(db.connection(), "commit", send)
+            elif hook == "transaction end":
+                event.listen(db, "after_transaction_end", send, once=True)
+
+        if has_relay:
+            project.pretend_relay()
+        assert handle(project, broker, self.create_inbox(project, Publishing), work).failures == 0
+        assert project.waiting == int(has_relay)
+        assert broker.declare_queue("receipts").depth == int(not has_relay)
 
     @pytest.mark.parametrize("list_size", [None, 2])
     @pytest.mark.parametrize("session_class", [CommitsOnlyChanges, OnlyFlushes])
@@ -680,3 +705,24 @@ class AsyncSessionScenarios:
         publish(broker, "orders", "a")
         health = run_until(worker, 1)
         assert (health.dead_lettered, health.failures, project.effects, read_keys(project)) == (1, 1, ["a"], [])
+
+    def test_worker_makes_the_send_of_a_hook_if_the_database_falls_silent(self, project, broker, caplog):
+        def fall_silent(*_):
+            await_only(asyncio.Event().wait())
+
+        async def work(message, context):
+            def send_late(_):
+                context.send("receipts", "a")
+                context._listener = context._listener._replace(timeout=0.01)
+                event.listen(connection, "before_execute", fall_silent)
+
+            connection = (await context.state["db"].connection()).sync_connection
+            event.listen(context.state["db"].sync_session, "after_commit", send_late)
+
+        project.pretend_relay()
+        worker = project.worker(broker.url)
+        worker.listener("orders", middleware=[project.inbox])(work)
+        publish(broker, "orders", "a")
+        assert run_until(worker, 1).failures == 0
+        assert (project.waiting, broker.declare_queue("receipts").depth) == (0, 1)
+        assert "cannot store a hook's sends" in caplog.text
