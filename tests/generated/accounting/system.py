@@ -65,7 +65,7 @@ class System:
             self.database = DATABASES[features.database](database_url, features)
             stack.callback(self.database.close, self.api)
         self.has_durable_source = features.source not in ("topic", "shared")
-        # Listeners without a subscription name share their inbox records, as the manual warns.
+        # Listeners without a subscription name share their inbox records, which two workers cannot notice.
         names = ("billing",) if features.source == "topic" else ("billing", "shipping")
         # `jmsish move` reaches a subscription on some brokers. On others, an event is published again, and the inbox
         # of the other service skips it.
