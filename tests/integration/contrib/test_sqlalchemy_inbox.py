@@ -435,3 +435,20 @@ def test_forwarded_text_in_another_character_set_declares_no_class(project, brok
         message = connection.create_session().create_consumer("out").receive(TIMEOUT)
     assert message.body == "Grüße"
     assert "x-opt-jms-msg-type" not in message.annotations
+
+
+@pytest.mark.parametrize(("profile", "reply_kind"), [("rabbitmq", "topic"), (None, "queue")])
+def test_only_a_reply_to_an_exchange_is_stored_as_needing_no_receiver(project, profile, reply_kind):
+    with jmsish.EmbeddedBroker(profile=profile) as broker:
+        broker.declare_queue("orders")
+        worker = project.worker(broker.url)
+
+        @worker.listener("orders", middleware=[project.inbox])
+        def bill(order: str, context):
+            context.send("/exchanges/shop/invoices", order)
+            return "billed"
+
+        publish(broker, "orders", "a", reply_to="/exchanges/shop/answers")
+        run_until(worker, 1)
+    destinations = [row.destination for row in project.stored_rows()]
+    assert destinations == ["queue:///exchanges/shop/invoices", f"{reply_kind}:///exchanges/shop/answers"]
