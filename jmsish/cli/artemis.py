@@ -7,8 +7,8 @@ single message, and a send to a missing ``ADDRESS::QUEUE`` creates a queue that 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
@@ -20,7 +20,7 @@ from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
-from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, check_route
+from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, _covers, check_route
 from jmsish.options import ConnectionTarget
 from jmsish.sync.connection import _connect
 
@@ -44,6 +44,13 @@ class ArtemisManagement:
 
     def queues_of(self, address: str) -> list[ArtemisQueue]:
         return self._ask(lambda admin: admin.list_queues("address", address))
+
+    def list_selectors(self, topic: jmsish.Destination) -> list[str]:
+        """Return the selector of each subscription that a send to a topic reaches, or "" for one that has none.
+
+        Attach a producer first, so that the topic's address exists.
+        """
+        return self._ask(lambda admin: _list_selectors(admin, topic))
 
     def check_route(self, target: jmsish.Destination) -> Verdict:
         core = self._connection._core
@@ -80,6 +87,26 @@ class ArtemisManagement:
             raise NoAnswerError(str(error)) from error
 
 
+def _list_selectors(admin: ArtemisAdmin, topic: jmsish.Destination) -> Procedure[list[str]]:
+    addresses = yield from admin.request("broker", "getAddressNames")
+    own = admin.resolve(topic)
+    if own not in addresses:  # An acceptor's multicastPrefix is no part of the address.
+        own = topic.name
+    # A wildcard's subscription shows among the bindings of an address only after the first send.
+    patterns = [each for each in addresses if ("*" in each or "#" in each) and _covers(each, own)]
+    names: set[str] = set()
+    for address in (own, *patterns):
+        names.update((yield from admin.list_names(address, "getBindingNames")) or ())
+    selectors = []
+    for name in names:
+        queue = next(iter((yield from admin.list_queues("name", name))), None)
+        if queue is None:  # It is a divert, or a queue on another node, neither of which is examined.
+            selectors.append("")
+        elif queue.is_multicast and queue.takes_messages:
+            selectors.append(queue.filter)
+    return selectors
+
+
 class RouteGuard:
     """Checks the targets of a connection to ``broker``. They need no management, so all pass if there is no answer.
 
@@ -101,13 +128,18 @@ class RouteGuard:
                 f"Artemis would discard a message for {target}, because {reason}; give {cure} as {self._argument}"
             )
 
-    def _ask_apart(self, target: jmsish.Destination) -> Verdict:
+    @contextmanager
+    def managing(self) -> Iterator[ArtemisManagement]:
         """Ask on a further connection, because Artemis closes one that exceeds its user's limit on sessions."""
+        broker = self._broker if self._failover is None else self._failover.current
+        with _connect(replace(broker, client_id=None), None, start=True) as connection:
+            yield ArtemisManagement(connection)
+
+    def _ask_apart(self, target: jmsish.Destination) -> Verdict:
         verdict = UNKNOWN
         if self._can_ask and (not target.is_topic or "::" in target.name):
-            broker = self._broker if self._failover is None else self._failover.current
-            with suppress(jmsish.JMSError), _connect(replace(broker, client_id=None), None, start=True) as connection:
-                verdict = ArtemisManagement(connection).check_route(target)
+            with suppress(jmsish.JMSError), self.managing() as management:
+                verdict = management.check_route(target)
             # Each further question could wait for another timeout.
             self._can_ask = verdict.is_known
         return verdict

@@ -241,7 +241,27 @@ def test_recreated_original_queue_is_reported(broker, run_failing):
 
 def test_exchange_as_target_is_not_reported_as_created(broker, run):
     run("send", broker.url, "q", "-m", "a")
-    assert run("move", broker.url, "q", "amq.fanout") == "1 to queue://amq.fanout\n"
+    assert run("move", broker.url, "q", "amq.fanout", "--allow-discard") == "1 to queue://amq.fanout\n"
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize("target", ["topic://news", "amq.fanout"])
+def test_messages_stay_if_nobody_subscribes(broker, run, target, is_remote):
+    run("send", broker.url, "q", "-m", "a")
+    command = ["move", broker.url, "q", target, *(["--to-url", broker.url] if is_remote else [])]
+    assert main(command) == 1
+    assert bodies(broker, "q") == ["a"]
+    assert main([*command, "--allow-discard"]) == 0
+    assert bodies(broker, "q") == []
+
+
+def test_exchange_takes_the_messages_under_the_name_that_the_error_gives(broker, run, run_failing):
+    run("send", broker.url, "q", "-m", "a")
+    broker.declare_queue("copies")
+    broker.exchange("amq.fanout").bind("copies")
+    assert "give 'topic://amq.fanout' as TO" in run_failing("move", broker.url, "q", "amq.fanout")[1]
+    run("move", broker.url, "q", "topic://amq.fanout")
+    assert bodies(broker, "copies") == ["a"]
 
 
 @pytest.mark.slow
