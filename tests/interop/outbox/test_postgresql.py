@@ -17,6 +17,7 @@ from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProj
 from tests.support.scenarios.outbox.delay_scenarios import DelayScenarios
 from tests.support.scenarios.outbox.inbox_list_scenarios import PostgreSQLListScenarios
 from tests.support.scenarios.outbox.inbox_scenarios import PostgreSQLInboxScenarios, create_billing, publish
+from tests.support.scenarios.outbox.row_scenarios import AsyncRowScenarios, RowScenarios
 from tests.support.scenarios.outbox.server_scenarios import SHORT_TIMEOUT, PostgreSQLRelayScenarios
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, ServerSessionScenarios
 from tests.support.scenarios.outbox.setup_scenarios import ServerSetUpScenarios
@@ -69,6 +70,18 @@ class TestRelay(PostgreSQLRelayScenarios):
 
 class TestInbox(PostgreSQLInboxScenarios):
     pass
+
+
+class TestRows(RowScenarios):
+    pass
+
+
+class TestRowsWithAsyncio(AsyncRowScenarios):
+    @pytest.fixture
+    def project(self, database):
+        with closing(AsyncSQLAlchemyProject(database, "asyncpg")) as project:
+            yield project
+            project.sql("DROP TABLE jmsish_outbox, jmsish_inbox, jmsish_state")
 
 
 class TestListsQuickly:
