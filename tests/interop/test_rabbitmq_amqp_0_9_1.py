@@ -2,6 +2,7 @@
 
 import gzip
 from decimal import Decimal
+from uuid import UUID
 
 import pytest
 
@@ -139,6 +140,16 @@ class TestPika(DeclareFixtures):
         wait_for(lambda: channel.queue_declare(name, passive=True).method.message_count == 2)
         assert channel.basic_get(name, auto_ack=True)[2] == b"first"
         assert take(url, name)[0].body == b"second"
+
+    def test_uuid_and_character_reach_pika_as_text_and_keep_their_types_for_jmsish(self, channel, url, name):
+        properties = {"tenant": UUID(int=7), "grade": jmsish.Char("a")}
+        with jmsish.JMSTemplate(url) as jms:
+            for _ in range(2):
+                jms.send(name, "order", properties=properties)
+        headers = self.get_properties(channel, name).headers
+        assert (headers["tenant"], headers["grade"]) == (str(UUID(int=7)), "a")
+        received = take(url, name)[0].properties
+        assert repr({name: received[name] for name in properties}) == repr(properties)
 
     def test_empty_reply_to_means_none(self, channel, declaring, name):
         worker, reply_tos = jmsish.Worker(declaring), []

@@ -41,7 +41,7 @@ CLASSIC_6_4_TRANSFORMER = [
 RABBITMQ = [
     Difference("jmsish>(pika|proton)", "no-body", "A message without a body arrives empty"),
     Difference("jmsish>pika", "(map|stream|object)-.*|text-none", "A dict, list, object or null text reaches them in"),
-    Difference("jmsish>pika", "property-(uuid|char)", "A `UUID` or `Char` property disconnects"),
+    Difference(OTHER_RECEIVERS, "property-(uuid|char)", "Other clients get a `UUID` or `Char`"),
     Difference("jmsish>pika", "property-(decimal.*|.*-infinite|.*-nan)", "drops decimal, infinite and NaN properties"),
     Difference("jmsish>pika", "property-timestamp", "cuts a `Timestamp` to seconds"),
     Difference("jmsish>pika", "property-ulong", "makes a `ULong` signed"),
