@@ -151,6 +151,22 @@ class TestPika(DeclareFixtures):
         received = take(url, name)[0].properties
         assert repr({name: received[name] for name in properties}) == repr(properties)
 
+    @pytest.mark.parametrize("field", ["message_id", "correlation_id"])
+    @pytest.mark.parametrize("data", [b"\xff\xfe7", b"\xff" * 255], ids=["short", "longest"])
+    def test_id_that_is_not_utf8_arrives_as_a_binary_id(self, channel, url, name, field, data):
+        channel.basic_publish("", name, b"order", pika.BasicProperties(**{field: data}))
+        (message,) = take(url, name)
+        assert getattr(message, f"jms_{field}") == f"ID:AMQP_BINARY:{data.hex().upper()}"
+
+    def test_forwarded_message_keeps_its_binary_correlation_id(self, channel, session, url, name):
+        channel.basic_publish("", name, b"order", pika.BasicProperties(correlation_id=b"\xff\xfe7"))
+        producer = session.create_producer(name)
+        (message,) = take(url, name)
+        for _ in range(2):
+            producer.send(message)
+        assert self.get_properties(channel, name).headers["x-correlation-id"] == b"\xff\xfe7"
+        assert take(url, name)[0].jms_correlation_id == "ID:AMQP_BINARY:FFFE37"
+
     def test_empty_reply_to_means_none(self, channel, declaring, name):
         worker, reply_tos = jmsish.Worker(declaring), []
         worker.listener(name, max_attempts=1)(lambda message: reply_tos.append(message.jms_reply_to) or "result")
