@@ -1,5 +1,6 @@
 """RabbitMQ streams: offsets, and resuming after a reconnect."""
 
+import time
 from contextlib import closing, contextmanager
 
 import pytest
@@ -95,6 +96,30 @@ def test_worker_handles_each_message_once_across_an_outage(server, network, queu
         publish(server, queue, range(20, 30))
         wait_until(lambda: 29 in handled, "the last message")
     assert handled == list(range(30))
+
+
+@streams
+def test_worker_gets_the_messages_of_an_outage_before_its_first_message(server, network, queue):
+    worker, handled = jmsish.Worker(network.url), []
+    worker.listener(queue)(lambda message: handled.append(int(message.body)))
+    with worker:
+        with network.outage():
+            publish(server, queue, range(3))
+        wait_until(lambda: len(handled) >= 3, "the messages of the outage")
+    assert handled == [0, 1, 2]
+
+
+@streams
+@pytest.mark.slow
+@pytest.mark.parametrize("skew", [-300, 0, 300])
+def test_early_reconnect_replays_no_history_whatever_the_clients_clock_says(server, network, queue, skew):
+    publish(server, queue, range(3))
+    time.sleep(3)  # An age has whole seconds, so these messages must be older than its margin.
+    with jmsish.connect(f"failover:({network.url})", clock=lambda: time.time() + skew) as connection:
+        consumer = connection.create_session().create_consumer(queue)
+        with network.outage():
+            publish(server, queue, range(3, 6))
+        assert numbers(take(consumer, 3)) == [3, 4, 5]
 
 
 @streams
