@@ -41,7 +41,7 @@ def describe(broker, run):
         *[(TOPICS, each) for each in ("create topic://new", "delete topic://events", "delete topic://staging.events")],
         *[(BOTH, each) for each in ("create new", "delete orders", "purge orders", "move orders new")],
         *[(BOTH, each) for each in ("send orders -m b", "receive orders -n 1")],
-        (BOTH, f"check --queue orders --only outcome-released {QUICK}"),
+        (BOTH, f"check --queue new --only outcome-released {QUICK}"),
     ],
 )
 def test_command_changes_only_its_own_environment(broker, environments, run, describe, query, command):
@@ -137,9 +137,9 @@ def test_check_fails_for_a_missing_queue(run_failing):
         "list URL",
         "top URL --interval=0.1",
         "topology URL",
-        "doctor URL --queue orders",
+        "doctor URL --queue new",
         f"check URL --only=topic-* --only=outcome-* {QUICK}",
-        f"check PLAIN --client-id=me --queue=orders --only=outcome-released {QUICK}",
+        f"check PLAIN --client-id=me --queue=new --only=outcome-released {QUICK}",
         f"check failover:(URL) --only=outcome-released {QUICK}",
         "demo --url URL --limit=20 --quiet",
         "demo --url PLAIN --client-id=me --limit=20 --quiet --aio",
