@@ -244,6 +244,7 @@ def test_exchange_as_target_is_not_reported_as_created(broker, run):
     assert run("move", broker.url, "q", "amq.fanout", "--allow-discard") == "1 to queue://amq.fanout\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True])
 @pytest.mark.parametrize("target", ["topic://news", "amq.fanout"])
 def test_messages_stay_if_nobody_subscribes(broker, run, target, is_remote):

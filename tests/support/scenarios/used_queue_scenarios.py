@@ -3,6 +3,7 @@
 import pytest
 
 from jmsish.cli.main import main
+from jmsish.conformance import Stage
 from tests.interop.support import drain_queue, fill
 
 ORDERS = ["order 1", "order 2", "order 3"]
@@ -14,4 +15,23 @@ class UsedQueueScenarios:
         fill(url, name, ORDERS)
         assert main([*command, url, "--queue", name]) == 1
         assert "name an empty queue" in "".join(capsys.readouterr())
+        assert drain_queue(url, name, len(ORDERS)) == ORDERS
+
+    @pytest.mark.parametrize(
+        "command",
+        [["doctor"], ["check", "--only", "acknowledge-00[12]"], ["check", "--only", "listener-107"]],
+        ids=["doctor", "receive", "listener"],
+    )
+    def test_messages_that_arrive_during_a_scenario_stay(self, url, name, capsys, monkeypatch, command):
+        send = Stage.send
+
+        def send_among_orders(stage, *arguments, **options):
+            stage.queue()
+            fill(url, name, ORDERS[:2])
+            send(stage, *arguments, **options)
+            fill(url, name, ORDERS[2:])
+
+        monkeypatch.setattr(Stage, "send", send_among_orders)
+        assert main([*command, url, "--queue", name]) == 1
+        assert "a message from another sender" in "".join(capsys.readouterr())
         assert drain_queue(url, name, len(ORDERS)) == ORDERS
