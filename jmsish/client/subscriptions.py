@@ -49,6 +49,9 @@ class Subscriber(Protocol):
     no_local: bool
     closed: bool
 
+    @property
+    def would_lose_acknowledgements(self) -> bool: ...
+
     def detach(self) -> None: ...
 
 
@@ -103,10 +106,19 @@ class SubscriptionRegistry:
         detached.add_done_callback(self._pending_detaches.pop)
 
     def free_link_name(self, subscription: Subscription) -> Procedure[None]:
-        """Detach the closed consumers that would conflict with a new one, and wait for the broker to confirm it."""
+        """Detach the closed consumers that would conflict with a new one, and wait for the broker to confirm it.
+
+        Raises:
+            IllegalStateError: The detach would return messages, whose acknowledgement would then have no effect.
+        """
         for other in self.consumers_of(subscription.name, subscription.durable):
             if other.closed and not (subscription.shared and other.subscription == subscription):
-                other.detach()  # It is closed, and stayed attached only because it has unsettled messages.
+                if other.would_lose_acknowledgements:
+                    raise IllegalStateError(
+                        f"cannot open {subscription}, because its closed consumer has unacknowledged messages: "
+                        "acknowledge them, or recover or close their session first"
+                    )
+                other.detach()  # It is closed, and stayed attached only because it has unfinished messages.
         yield from self.wait_for_detaches(subscription.name)
 
     def wait_for_detaches(self, name: str) -> Procedure[None]:

@@ -390,7 +390,7 @@ class TestTransactions:
                 fill(server.url, topic, ["order"])
                 producer.send(receive(consumer, 1)[0])
             with session.create_durable_consumer(topic, "audit") as consumer:
-                with suppress(jmsish.TransactionRolledBackError):
+                with suppress(*[jmsish.TransactionRolledBackError] * (server.name == "classic")):
                     session.commit()
                 fill(server.url, topic, ["last"])
                 while (body := receive(consumer, 1)[0]) != "last":
@@ -398,6 +398,26 @@ class TestTransactions:
                 session.commit()
             session.unsubscribe("audit")
         assert drain_queue(server.url, queue, 1) == ["order"]
+
+    @pytest.mark.parametrize("cure", ["acknowledge", "recover", "close"])
+    def test_durable_consumer_does_not_reopen_before_the_acknowledgement(self, server, queue, cure):
+        topic = jmsish.Topic(f"topic-{queue.name}")
+        with jmsish.connect(server.url, client_id=queue.name) as connection:
+            session, other = connection.create_session(False, AcknowledgeMode.CLIENT), connection.create_session()
+            with session.create_durable_consumer(topic, "audit") as consumer:
+                fill(server.url, topic, ["order"])
+                message = consumer.receive(timeout=TIMEOUT)
+            if server.name == "broker-j":  # It keeps the messages of a detached link for their session.
+                other.create_durable_consumer(topic, "audit").close()
+            else:
+                with pytest.raises(jmsish.IllegalStateError, match="unacknowledged"):
+                    other.create_durable_consumer(topic, "audit")
+            getattr(message if cure == "acknowledge" else session, cure)()
+            with other.create_durable_consumer(topic, "audit") as consumer:
+                fill(server.url, topic, ["last"])
+                expected = ["last"] if cure == "acknowledge" else ["order", "last"]
+                assert receive(consumer, len(expected)) == expected
+            other.unsubscribe("audit")
 
     def test_sessions_of_a_connection_are_independent(self, server, connection, queue):
         sessions = [connection.create_session(transacted=True) for _ in range(3)]
