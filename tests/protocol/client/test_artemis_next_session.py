@@ -4,6 +4,8 @@ import pytest
 
 from jmsish import AcknowledgeMode, OperationTimeoutError
 from jmsish.client.commit import commit, rollback
+from jmsish.client.session import ClientSession
+from jmsish.types import UInt
 from tests.protocol.client.test_artemis_order import AUTO, CLIENT, receive, start
 
 TRANSACTED = AcknowledgeMode.TRANSACTED
@@ -34,6 +36,55 @@ def test_message_that_a_close_before_the_commit_has_released_is_first_for_the_ne
     peer.run(consumer.close())
     assert receive_in_next_session(peer, 2) == "2 3"
     peer.run(commit(session))
+
+
+def close_with_unread(mode, *unread):
+    """Close a consumer whose message 1 is unfinished. Each further message has the given fields."""
+    peer, session, consumer = start(mode, sent=1)
+    for fields in unread:
+        peer.send(**fields)
+    peer.run(consumer.close())
+    return peer, session
+
+
+def list_queue(peer):
+    peer.pump()
+    return [entry.number for entry in peer.queue]
+
+
+@pytest.mark.parametrize(
+    ("mode", "end", "expected"),
+    [
+        (TRANSACTED, commit, "2 3"),
+        (TRANSACTED, rollback, "1* 2"),
+        (TRANSACTED, ClientSession.close, "1* 2"),
+        (CLIENT, None, "2 3"),
+        (CLIENT, ClientSession.recover, "1* 2"),
+        (CLIENT, ClientSession.close, "1* 2"),
+    ],
+)
+def test_unread_message_of_a_group_waits_for_the_detach_and_needs_no_spare(mode, end, expected):
+    peer, session = close_with_unread(mode, {"group": "a"})
+    assert peer.take_writes() == "drain"
+    peer.run(end(session)) if end else session.deliveries.acknowledge(None)
+    assert "detach" in peer.take_log()
+    assert receive_in_next_session(peer, 2) == expected
+
+
+def test_close_before_the_commit_releases_what_another_consumer_could_get():
+    last = {"group": "b", "sequence": UInt(0xFFFFFFFF)}
+    peer, _ = close_with_unread(TRANSACTED, {"group": "a"}, {}, {"group": "b"}, last)
+    assert list_queue(peer) == [3, 4, 5]
+
+
+@pytest.mark.parametrize("commits_first", [False, True])
+def test_next_consumer_of_the_session_gets_kept_and_released_messages_in_order(commits_first):
+    peer, session = close_with_unread(TRANSACTED, {"group": "a"}, {}, {"group": "a"})
+    if commits_first:
+        peer.run(commit(session))
+    successor = peer.consumer(session)
+    peer.send()
+    assert receive(peer, successor, 4) == "2 3 4 5"
 
 
 @pytest.mark.parametrize("closes_consumers", [False, True])

@@ -1,7 +1,15 @@
 """Ends a queue's direct delivery for a consumer that closes, and so cannot look ahead for what it has returned.
 
 The next session knows nothing of the returned messages, so a new one could overtake them. A detach ends direct
-delivery, but only if its link has a message. A link without one therefore fetches one first.
+delivery, but only if its link has a message:
+
+    The closing consumer's link                        What gives a detach that message
+    detaches at once, and has unread messages          they stay on the link
+    detaches at once, and has none                     the link fetches one
+    stays attached, with messages that are tied to it  those stay on the link
+    stays attached, without such messages              a spare link fetches one; see `sweep`
+
+A message is *tied* to a link if no other consumer could get it before the detach.
 """
 
 from __future__ import annotations
@@ -9,6 +17,30 @@ from __future__ import annotations
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
 from jmsish.client.vendors.artemis.sweep import may_read_ahead
+from jmsish.codec import DecodeError
+from jmsish.codec.message import GROUP_ID, GROUP_SEQUENCE, peek_properties
+from jmsish.engine.delivery import Delivery
+
+_END_OF_GROUP = 0xFFFFFFFF
+"""A JMSXGroupSeq of -1, with which a message frees its group for any consumer."""
+
+
+def list_tied(consumer: ClientConsumer) -> list[Delivery]:
+    """Return the unread messages of a closing consumer that are tied to its link."""
+    session, subscription = consumer.session, consumer.subscription
+    if not (session.connection.vendor.closes_without_release and may_read_ahead(consumer)):
+        return []
+    if subscription is not None and not subscription.shared:
+        return list(consumer.buffer)
+    # Another consumer of the session keeps the order by itself, and `group-rebalance` can give it the groups.
+    if session.siblings.of(consumer):
+        return []
+    try:
+        groups = {each: peek_properties(each.payload, GROUP_ID, GROUP_SEQUENCE) for each in consumer.buffer}
+    except DecodeError:
+        return []
+    ended = [group for group, sequence in groups.values() if sequence == _END_OF_GROUP]
+    return [each for each, (group, _) in groups.items() if group is not None and group not in ended]
 
 
 def can_fetch_for_detach(consumer: ClientConsumer) -> bool:
