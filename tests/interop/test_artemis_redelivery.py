@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from tests.interop.artemis_adapter import create_api
-from tests.interop.support import TIMEOUT, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, fill, on_brokers, slow, wait_until
 from tests.support.scenarios.prefetch_scenarios import PrefetchScenarios
 
 
@@ -112,3 +112,29 @@ def test_second_consumer_gets_every_new_group_beside_an_idle_one(connection, que
     for group in "abcd":
         producer.send(group, properties={"JMSXGroupID": group})
     assert receive_all(second, 4) == "a b c d"
+
+
+@on_brokers("artemis")
+@pytest.mark.parametrize("transacted", [False, True])
+def test_session_counts_its_own_failures_of_a_large_message(server, connection, queue, transacted):
+    fill(server.url, queue, ["x" * 200_000])
+    session, counts = connection.create_session(transacted, jmsish.AcknowledgeMode.CLIENT), []
+    consumer = session.create_consumer(queue)
+    for _ in range(4):
+        counts.append(consumer.receive(TIMEOUT).delivery_count)
+        session.rollback() if transacted else session.recover()
+    assert counts == [1, 2, 3, 4]
+
+
+@on_brokers("artemis")
+@pytest.mark.parametrize("size", [10_000, 200_000])
+def test_new_message_with_the_id_of_a_failed_one_inherits_no_count(connection, queue, size):
+    producer, session = connection.create_session().create_producer(queue), connection.create_session(transacted=True)
+    consumer = session.create_consumer(queue, prefetch=0)
+    producer.send("1" * size, message_id="ID:order-17")
+    assert consumer.receive(TIMEOUT) is not None
+    session.rollback()
+    with connection.create_session() as competitor:
+        assert competitor.create_consumer(queue).receive(TIMEOUT) is not None
+    producer.send("2" * size, message_id="ID:order-17")
+    assert consumer.receive(TIMEOUT).delivery_count == 1

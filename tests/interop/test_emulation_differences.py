@@ -34,7 +34,7 @@ class Difference(NamedTuple):
 
 LISTED = {
     "artemis": {
-        "count_of_a_large_poison_message": Difference(10, 1, "counts the deliveries of a large message"),
+        "count_of_a_large_message_in_another_session": Difference(2, 1, "counts the deliveries of a large message"),
         "destination_of_a_dead_letter": Difference("NAME", "DLQ", "`jms_destination` of a dead letter"),
         "large_property": Difference("ok", "SendRejectedError", "accepts properties of 600 kB"),
         "count_after_expiry": Difference(1, 3, "leaves expired messages out of `queue_info`"),
@@ -266,6 +266,15 @@ def counts_of_a_poison_message(case):
 @probe
 def count_of_a_large_poison_message(case):
     return list_delivery_counts(case, "x" * 200_000)[-1]
+
+
+@probe
+def count_of_a_large_message_in_another_session(case):
+    case.jms.send(case.queue, "x" * 200_000)
+    with case.create_session() as session:
+        case.read(1, session.create_consumer(case.queue))
+        case.undo(session)
+    return case.read(1, case.create_session().create_consumer(case.queue))[0].delivery_count
 
 
 @probe
