@@ -248,3 +248,17 @@ def test_browse_says_when_classic_may_have_stopped(
     output, errors = capsys.readouterr()
     assert len(output.splitlines()) == shown
     assert warning in errors if warning else errors == ""
+
+
+@on_brokers("classic-defaults", "classic")
+@pytest.mark.parametrize("mode", jmsish.DeliveryMode)
+def test_browser_on_classic_finds_each_match_of_a_long_queue_once_and_in_order(server, queue, connection, mode, caplog):
+    session = connection.create_session(transacted=True)
+    producer = session.create_producer(queue)
+    for number in range(1000):
+        producer.send(str(number), properties={"n": number}, delivery_mode=mode)
+    session.commit()
+    found = [each.body for each in session.create_browser(queue, "n = 3 OR n = 390 OR n >= 990")]
+    assert found == ["3", "390", *map(str, range(990, 1000))]
+    # Only a queue with a policyEntry has the limit.
+    assert ("maxBrowsePageSize" in caplog.text) == server.is_recommended
