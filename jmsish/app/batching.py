@@ -44,7 +44,7 @@ class BatchSizer:
     def __init__(
         self, flow: Flow, state: ListenerState, transacted: bool, max_prefetch: int | None, shares_commits: bool = False
     ) -> None:
-        if flow.batch_size == "shared":
+        if shares_commits or flow.batch_size == "shared":
             flow = replace(flow, batch_size=1 if shares_commits else "auto")
         transacted &= not shares_commits  # such a unit has no transaction and no consumer of its own
         self._flow = flow

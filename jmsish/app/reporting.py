@@ -122,7 +122,7 @@ class Reporter:
 
     def warn_of_duplicates(self, vendor: Vendor) -> None:
         reason = "the broker has no transactions, so"
-        if not vendor.has_concurrent_transacted_units:
+        if vendor.ignores_groups and not vendor.shares_commits:
             reason = "the broker ignores message groups, so a concurrency above 1 cannot use transactions, and"
         if not all(listener.inboxes for listener in self._counters):
             risk = "a failure between a send and the acknowledgement duplicates the send"

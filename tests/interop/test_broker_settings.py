@@ -111,22 +111,24 @@ def test_doctor_names_the_settings_of_broker_j(server, doctor):
 
 @pytest.mark.slow
 @on_brokers("broker-j-defaults")
-def test_message_group_type_of_broker_j_keeps_a_group_in_order(server, connection):
-    server.declare_queue("grouped", messageGroupType="STANDARD")
+@pytest.mark.parametrize("settings", [{}, {"messageGroupType": "STANDARD"}], ids=["default", "recommended"])
+def test_worker_on_broker_j_keeps_a_group_in_order_and_its_transactions(server, connection, settings):
+    server.declare_queue(grouped := f"grouped{len(settings)}", **settings)
     worker, handled, steps = jmsish.Worker(server.url), [], [str(number) for number in range(300)]
 
-    @worker.listener("grouped", concurrency=4)
+    @worker.listener(grouped, concurrency=4)
     def handle(body: str):
-        time.sleep(0.002)  # without the setting, the other units would take the next messages meanwhile
+        time.sleep(0.002)  # with a consumer each, the other units would take the next messages meanwhile
         handled.append(body)
 
     with worker:
         session = connection.create_session(transacted=True)
-        producer = session.create_producer("grouped")
+        producer = session.create_producer(grouped)
         for step in steps:
             producer.send(step, properties={"JMSXGroupID": "A"})
         session.commit()
         wait_until(lambda: len(handled) >= len(steps), "the group")
+        assert worker.health.transactional
     assert handled == steps
 
 

@@ -86,5 +86,5 @@ VENDOR = Vendor(
     confirms_no_local=False,
     confirms_coordinator=False,
     has_full_relay=False,  # Its relay accepts a message for a missing destination.
-    has_concurrent_transacted_units=False,
+    ignores_groups=True,
 )

@@ -27,7 +27,7 @@ EXCLUDED = {
     "bundled": {},
     # Artemis moves a message to its own DLQ after ten deliveries. tests/interop has a storm of nine cuts.
     "artemis": _HAS_LIMITS | {"storm": [True]},
-    "broker-j": _ONLY_BUNDLED | {"incident": ["deployments", "purge"]},  # by default, it spreads a group over the units
+    "broker-j": _ONLY_BUNDLED | {"incident": ["deployments", "purge"]},  # by default, it spreads a group over processes
     "classic": _ONLY_BUNDLED
     | {"source": ("shared", "shared-durable", "client-ids", "wildcard"), "instructions": [True], "incident": ["purge"]},
     "rabbitmq": _HAS_LIMITS | {"source": FEATURES["source"][1:], "selector": [True], "retry": ["requeue"]},

@@ -54,6 +54,7 @@ class System:
         self.features, self._server, self._stack, self._declares = features, server, stack, declares
         self._is_transacted = server.transactions if server else features.broker in ("jmsish", "artemis")
         self._can_share_commits = self._is_transacted and (server is None or server.name == "artemis")
+        self._always_shares_commits = server is not None and server.name == "broker-j"
         self.prefix = f"{uuid.uuid4().hex[:8]}-"
         self._choose = choose = random.Random(features.seed)
         self.api = stack.enter_context(blocking_api("sync" if features.api == "threads" else "aio"))
@@ -175,7 +176,10 @@ class System:
     @property
     def reads_events_serially(self):
         """Whether the source allows only one consumer, which the units of a listener could not share."""
-        shares_consumer = not self._is_transacted or (self.features.batch_size == "shared" and self._can_share_commits)
+        shares_commits = self._always_shares_commits or (
+            self.features.batch_size == "shared" and self._can_share_commits
+        )
+        shares_consumer = shares_commits or not self._is_transacted
         return self.features.source == "topic" or (self.features.source == "durable" and not shares_consumer)
 
     def topic(self, order):
@@ -279,8 +283,8 @@ class System:
             broker.declare_queue(name)
         broker.declare_queue(target, **{"limited": True} if self._server else SINK_LIMITS["reject"])
         url, is_real = (self._server or self._broker.listen()).url, self._server is not None
-        # Classic keeps the order of returned messages only for a queue's last consumer, and Broker-J ignores groups.
-        flow = self.flow | ({"concurrency": 1} if is_real and self._server.name in ("classic", "broker-j") else {})
+        # Classic keeps the order of returned messages only for a queue's last consumer.
+        flow = self.flow | ({"concurrency": 1} if is_real and self._server.name == "classic" else {})
         with Incident(url, (source, target, dead), self.api, flow, self._options, is_real) as incident:
             incident.full_output()
 
@@ -456,9 +460,6 @@ class System:
                 return
             is_serial = False
         survives_faults = not features.faults or (is_serial and not has_cuts and self._server is None)
-        # Each unit has its own transacted consumer, and by default Broker-J spreads a group over all of them.
-        if not is_serial and self._server is not None and self._server.name == "broker-j":
-            return
         if (features.retry == "hold" or features.source == "topic") and survives_faults:
             arrives_in_order = features.publisher == "template" or features.relay_order == "all"
             if is_serial and arrives_in_order:

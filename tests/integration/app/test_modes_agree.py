@@ -77,7 +77,7 @@ FAULTS = {
 # The emulation of IBM MQ allows too few sessions for any worker.
 BROKERS = [None, "artemis", "activemq", "rabbitmq", "rabbitmq-3", "broker-j", "qpidd", "servicebus", "solace"]
 # These spread a group over the consumers of a listener's units, as the guide to ordering warns.
-SPREADS_GROUPS = ("broker-j", "servicebus")
+SPREADS_GROUPS = ("servicebus",)
 
 
 def list_cases():

@@ -111,7 +111,7 @@ def test_units_need_one_session_between_them(app, caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("profile", "concurrency", "sessions"), [(None, 1, 1), ("broker-j", 3, 3), ("solace", 3, 1)])
+@pytest.mark.parametrize(("profile", "concurrency", "sessions"), [(None, 1, 1), ("unknown", 3, 3), ("solace", 3, 1)])
 def test_elsewhere_it_means_auto(app, profile, concurrency, sessions):
     with open_site() as site:
         worker = app.Worker(site.url, profile=profile)
@@ -120,6 +120,19 @@ def test_elsewhere_it_means_auto(app, profile, concurrency, sessions):
         run_until(worker, processed=5)
         assert sorted(take_bodies(site.url, "out", 5)) == numbers(5)
     assert count_sessions(worker) == sessions and all(unit._batch.is_automatic for unit in worker._supervisor.units)
+
+
+@pytest.mark.safety
+@pytest.mark.parametrize("batch_size", [1, 5, "auto"])
+def test_units_always_share_a_commit_on_a_broker_that_ignores_groups(app, batch_size):
+    with open_site() as site:
+        worker = app.Worker(site.url, profile="broker-j")
+        forward(site, worker, concurrency=3, batch_size=batch_size)
+        site.send(*numbers(5))
+        run_until(worker, processed=5)
+        assert sorted(take_bodies(site.url, "out", 5)) == numbers(5)
+    assert count_sessions(worker) == 1
+    assert worker.health.transactional
 
 
 def test_refused_commit_is_bisected_without_calling_a_handler_again(app, monkeypatch):

@@ -41,7 +41,8 @@ class BrokerJ(Server):
             "storePath": "${qpid.work_dir}/derby",
             "nodeAutoCreationPolicies": [
                 _create_on_demand("full[.].*", **limit, **settings),
-                _create_on_demand("(?!TempTopic|full[.]|missing[.]).*", **settings),
+                _create_on_demand("blocked[.].*", **limit | {"overflowPolicy": "PRODUCER_FLOW_CONTROL"}, **settings),
+                _create_on_demand("(?!TempTopic|full[.]|blocked[.]|missing[.]).*", **settings),
             ],
         }
         if self.is_recommended:

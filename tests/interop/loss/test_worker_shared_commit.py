@@ -55,7 +55,14 @@ class TestArtemis(SharedCommitScenarios):
         assert "suspect" not in caplog.text and worker.health.failures == 0
 
 
-@on_brokers("classic-defaults", "broker-j", "rabbitmq")
+@pytest.mark.slow
+@on_brokers("broker-j")
+class TestBrokerJ(SharedCommitScenarios):
+    # This one needs `queue_info`.
+    test_stopping_listener_keeps_only_what_waits_for_a_running_message_of_its_group = None
+
+
+@on_brokers("classic-defaults", "rabbitmq")
 def test_elsewhere_it_means_auto(site, app):
     worker = app.Worker(site.url)
     calls = forward(site, worker)
