@@ -67,6 +67,24 @@ def test_session_can_begin_while_another_waits_for_its_queue(server, queue, engi
             connection.create_session().create_producer(server.create_queue()).send("invoice")
 
 
+@on_brokers(*slow("rabbitmq:quorum"))
+def test_close_raises_if_the_end_of_another_queue_has_dropped_its_acknowledgements(server, connection, queue):
+    doomed = f"{queue.name}.doomed"
+    server.declare_queue(doomed, queue_type="classic")
+    fill(server.url, doomed, ["order"])
+    fill(server.url, queue, BODIES)
+    session = connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL)
+    assert session.create_consumer(doomed, prefetch=0).receive(TIMEOUT)
+    messages = receive_all(session, queue)
+    server.end_at_next_call(doomed)
+    with server.pause_leader(queue.name):
+        for message in interleave(messages):
+            message.acknowledge()
+        with pytest.raises(jmsish.JMSError, match=f"{queue.name} can be delivered again"):
+            session.close()
+    assert len(list_remaining(server.url, queue)) > 1
+
+
 @contextmanager
 def stopping_worker(api, url, queue, **options):
     """Yield a worker that is stopping with every message in a handler, and a function that lets the handlers return."""

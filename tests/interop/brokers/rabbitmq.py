@@ -191,6 +191,22 @@ class RabbitMQ(_Node):
         finally:
             self.control("eval", f"sys:resume('%2F_{queue}').")
 
+    def end_at_next_call(self, queue: str) -> None:
+        """Have a classic queue's process end while a session waits for it, as it does when the queue is deleted."""
+        self.control(
+            "eval",
+            f"""{{ok, Queue}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)),
+            Process = amqqueue:get_pid(Queue),
+            sys:suspend(Process),
+            spawn(fun Watch() ->
+                {{messages, Waiting}} = process_info(Process, messages),
+                case lists:keymember('$gen_call', 1, Waiting) of
+                    true -> sys:terminate(Process, normal);
+                    false -> timer:sleep(10), Watch()
+                end
+            end).""",
+        )
+
     def join_cluster(self) -> None:
         self.control("join_cluster", self._seed.node_name)
 
