@@ -70,6 +70,17 @@ def test_one_row_of_each_group_is_unconfirmed_at_a_time(project):
 
 
 @pytest.mark.safety
+@pytest.mark.parametrize("size", [1, 6], ids=["pipelined", "in a transaction"])
+def test_group_of_one_destination_does_not_take_the_rows_of_another(project, broker, size):
+    rows = {queue: [f"a{number} for {queue}" for number in range(size)] for queue in ("billing", "shipping")}
+    for queue, bodies in rows.items():
+        store(project, queue, *bodies)
+    with project.relay(broker.url, order="group"):
+        wait_for(lambda: project.waiting == 0)
+    assert {queue: [each.body for each in broker.declare_queue(queue).messages()] for queue in rows} == rows
+
+
+@pytest.mark.safety
 @pytest.mark.parametrize("correlation_id", [None, "rules out the short cut for plain text"])
 def test_group_in_the_application_properties_of_a_forwarded_message_counts(project, correlation_id):
     message = jmsish.TextMessage("a1")

@@ -37,6 +37,7 @@ class TestQuickly:
     test_commit_that_does_nothing = SessionScenarios.test_message_fails_if_the_sessions_commit_does_not_commit
     test_swallowed_commit_error = SessionScenarios.test_message_is_retried_if_the_sessions_commit_swallows_an_error
     test_kinds_of_hook = SessionScenarios.test_each_kind_of_commit_hook_sends_once
+    test_two_endings = SessionScenarios.test_each_end_of_the_session_decides_only_about_its_own_changes
     test_close_under_a_retry = SessionScenarios.test_close_ignores_the_error_that_middleware_is_retrying
 
 

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import weakref
 from contextlib import AsyncExitStack, closing, suppress
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -22,6 +23,13 @@ from tests.support.scenarios.outbox.server_fault_scenarios import OUTAGES, cause
 
 INSERT = text("INSERT INTO effects VALUES ('a')")
 OUTSIDE = "outside the inbox's transaction"
+ENDINGS = {
+    "block": (lambda db: db, False),
+    "failed block": (lambda db: db, True),
+    "close": (closing, False),
+    "close during an error": (closing, True),
+}
+"""The ways to end a session: the context manager that does it, and whether the code inside raises."""
 
 
 class Base(DeclarativeBase):
@@ -230,6 +238,20 @@ class SessionScenarios:
         assert handle(project, broker, project.inbox, work).processed == 1
         assert project.effects == []
         assert "closed the inbox's session" not in caplog.text
+
+    @pytest.mark.parametrize(("earlier", "later"), list(product(ENDINGS, repeat=2)))
+    def test_each_end_of_the_session_decides_only_about_its_own_changes(self, project, broker, earlier, later):
+        def work(context):
+            for name, ending in (("earlier", earlier), ("later", later)):
+                enclose, fails = ENDINGS[ending]
+                with suppress(KeyError), enclose(context.state["db"]) as db:
+                    db.execute(text("INSERT INTO effects VALUES (:name)"), {"name": name})
+                    if fails:
+                        raise KeyError
+
+        assert handle(project, broker, project.inbox, work).failures == 0
+        kept = [name for name, ending in (("earlier", earlier), ("later", later)) if not ENDINGS[ending][1]]
+        assert project.effects == kept
 
     @pytest.mark.parametrize(
         ("use", "warnings"),

@@ -1,0 +1,64 @@
+"""A worker loses its connection during a wait, and another finishes its messages before that wait ends."""
+
+import pytest
+
+import jmsish
+from jmsish.sync.worker.unit import Unit
+from jmsish.testing import cut
+from tests.support.app import run_until, wait_for
+
+pytestmark = pytest.mark.safety
+
+HOUR = 3600
+FAILURES = {
+    "backoff": KeyError,
+    "pause": jmsish.DependencyDown,
+    "retry_after": lambda: jmsish.DependencyDown(retry_after=HOUR / 2),
+}
+
+
+@pytest.fixture
+def during_next_wait(monkeypatch):
+    """A list for a function to call with the unit that waits next. The workers' clock stands still, and then jumps."""
+    now, pending, sleep = [0.0], [], Unit._sleep
+
+    def act_and_sleep(unit, until, *arguments, **keywords):
+        if pending:
+            pending.pop()(unit)
+        now[0] = max(now[0], min(until, now[0] + HOUR))
+        return sleep(unit, until, *arguments, **keywords)
+
+    monkeypatch.setattr("jmsish.app.clock.monotonic", lambda: now[0])
+    monkeypatch.setattr(Unit, "_sleep", act_and_sleep)
+    return pending
+
+
+@pytest.mark.parametrize("list_size", [None, 2])
+@pytest.mark.parametrize("wait", FAILURES)
+def test_handler_is_not_called_again_for_a_message_that_has_gone(broker, during_next_wait, wait, list_size):
+    first, second = jmsish.Worker(broker.url), jmsish.Worker(broker.url)
+    applied = []
+
+    def send(step):
+        with jmsish.JMSTemplate(broker.url) as jms:
+            jms.send("accounts", step, properties={"JMSXGroupID": "A"})
+
+    def take_over(unit):
+        cut(first)
+        wait_for(lambda: unit._receiver.has_ended)
+        run_until(second, processed=2)
+        send("reopen")
+
+    @first.listener("accounts", list_size=list_size, backoff=HOUR, max_backoff=HOUR)
+    def fail_until_the_takeover(steps, context):
+        if not applied:
+            during_next_wait[:] = [take_over]
+            raise FAILURES[wait]()
+        applied.extend(("first", message.body) for message in context.messages)
+
+    second.listener("accounts")(lambda message: applied.append(("second", message.body)))
+    send("open")
+    send("close")
+    with first:
+        wait_for(lambda: ("first", "reopen") in applied)
+    assert applied == [("second", "open"), ("second", "close"), ("first", "reopen")]
