@@ -92,6 +92,15 @@ def test_one_refusal_for_each_of_several_rows_sets_none_aside(project, monkeypat
     check(project, order, broker.accepted, [], may_repeat=order == "group" and fault not in ("full", "missing"))
 
 
+def test_closes_that_are_not_consecutive_do_not_show_that_a_row_is_too_large(project, order):
+    refusals = [BRIEF[name] for name in ("decode error", "full", "decode error")]
+    project.send("orders", "a".ljust(100_000))
+    with ScriptedBroker(lambda send: refusals.pop()(send.link) if refusals else ACCEPTED) as broker:
+        with project.relay(broker.url, order=order, profile="solace"):
+            wait_for(lambda: project.waiting == 0)
+    assert (len(broker.accepted), project.errors) == (1, [])
+
+
 @pytest.mark.parametrize("scheme", ["queue", "topic"])
 def test_row_without_a_binding_is_set_aside_unless_it_is_for_a_topic(project, order, scheme):
     unbound = ["a1", "a3", "c2"]

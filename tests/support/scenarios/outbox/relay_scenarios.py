@@ -219,6 +219,12 @@ class RelayScenarios:
             project.send("orders", "later")
             assert take_bodies(broker.url, "orders") == ["later"]
 
+    def test_standby_that_stops_leaves_the_lease_alone(self, project, broker):
+        with project.relay(broker.url, lease=600):
+            with project.relay(broker.url):
+                pass
+            assert project.sql("SELECT lease_until FROM jmsish_state") != [0]
+
     def test_lease_from_a_wrong_clock_is_ignored(self, project, broker):
         with project.relay(broker.url):
             pass
