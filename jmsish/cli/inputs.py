@@ -11,7 +11,6 @@ from typing import IO
 
 from jmsish._util.textio import LineTooLongError, TextError, read_lines
 from jmsish.cli.errors import CommandError
-from jmsish.cli.output import print_error
 
 
 def add_encoding_argument(parser: argparse.ArgumentParser) -> None:
@@ -19,7 +18,7 @@ def add_encoding_argument(parser: argparse.ArgumentParser) -> None:
         "--encoding",
         metavar="NAME",
         type=_check_encoding,
-        help="input encoding (default: detect UTF-8, UTF-16 or UTF-32, otherwise Windows-1252)",
+        help="encoding of an input without a byte order mark, such as cp1252 (default: UTF-8)",
     )
 
 
@@ -62,17 +61,11 @@ def input_lines(
     *,
     translate_newlines: bool = True,
 ) -> Iterator[str]:
-    """Yield the decoded lines of the input, with a warning if its encoding had to be guessed."""
+    """Yield the decoded lines of the input."""
     name = input_name(path)
     try:
-        yield from read_lines(
-            stream,
-            encoding,
-            on_legacy=lambda: print_error(f"{name} is not UTF-8; reading it as Windows-1252 (see --encoding)"),
-            max_length=max_length,
-            translate_newlines=translate_newlines,
-        )
+        yield from read_lines(stream, encoding, max_length=max_length, translate_newlines=translate_newlines)
     except LineTooLongError as error:
         raise CommandError(f"{name}: {error}; raise --max-line-length, or stream the file with --file") from error
     except TextError as error:
-        raise CommandError(f"{name}: {error} or pass --encoding") from error
+        raise CommandError(f"{name}: {error}, or name its encoding with --encoding") from error

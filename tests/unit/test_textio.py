@@ -7,6 +7,7 @@ import pytest
 
 from jmsish._util.textio import LineTooLongError, TextError, decode_text, read_lines
 
+MARK = "\ufeff"
 TEXT = "one\n\n€5 O’Brien\nZürich"
 
 
@@ -16,9 +17,11 @@ class Trickle(io.BytesIO):
 
 
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
-def test_encoding_and_newlines_are_detected(encoding, newline):
-    data = TEXT.replace("\n", newline).encode(encoding)
+@pytest.mark.parametrize(
+    ("mark", "encoding"), [("", "utf-8"), (MARK, "utf-8"), (MARK, "utf-16-le"), (MARK, "utf-16-be")]
+)
+def test_mark_and_newlines_are_honoured(mark, encoding, newline):
+    data = (mark + TEXT.replace("\n", newline)).encode(encoding)
     assert decode_text(data) == TEXT
     assert list(read_lines(Trickle(data))) == TEXT.splitlines(keepends=True)
 
@@ -28,22 +31,42 @@ def test_empty_file_has_no_lines(encoding):
     assert list(read_lines(io.BytesIO("".encode(encoding)))) == []
 
 
-def test_explicit_encoding_overrides_detection():
-    assert decode_text("Привет".encode("cp1251"), "cp1251") == "Привет"
+@pytest.mark.parametrize("encoding", ["cp1250", "iso8859_2", "mac_latin2", "utf-16-le", "utf-32", "utf-32-be"])
+def test_named_encoding_is_used(encoding):
+    data = "Łódź\n".encode(encoding)
+    assert decode_text(data, encoding) == "Łódź\n"
+    assert list(read_lines(Trickle(data), encoding)) == ["Łódź\n"]
+
+
+def test_mark_of_a_named_utf_32_is_dropped():
+    assert decode_text(f"{MARK}a".encode("utf-32-le"), "utf-32-le") == "a"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_mark_overrides_the_named_encoding(encoding):
+    assert decode_text("Привет\n".encode(encoding), "cp1252") == "Привет\n"
 
 
 @pytest.mark.parametrize(
     "data",
-    [b"\xc3\xa9\n\xe9", b"\xe9\n\xc3\xa9", b"a\n\xc3\xa9 \xe9", b"a\n\xff\x00\x01", "a\nb".encode("utf-16")[:-1]],
+    ["a\nŁódź".encode("cp1250"), b"\xc3\xa9\n\xe9", b"a\r\xe9", b"a\n\xff\x00\x01", "a\nb".encode("utf-16")[:-1]],
 )
-def test_mixed_binary_or_truncated_input_is_rejected(data):
-    with pytest.raises(TextError, match="line 2"):
-        decode_text(data)
+@pytest.mark.parametrize("stream_class", [io.BytesIO, Trickle])
+def test_other_encoding_or_truncated_input_is_refused_with_its_line(data, stream_class):
+    with pytest.raises(TextError, match="line 2 is not valid UTF-"):
+        list(read_lines(stream_class(data)))
 
 
-def test_legacy_fallback_can_be_disabled():
-    with pytest.raises(TextError, match="line 1 .* UTF-8"):
-        decode_text(b"caf\xe9", legacy=False)
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32", "utf-32-le", "utf-32-be"])
+def test_other_form_of_unicode_is_refused(encoding):
+    with pytest.raises(TextError, match="line 1 has a NUL"):
+        decode_text("one\ntwo".encode(encoding))
+
+
+def test_nul_needs_a_named_encoding():
+    with pytest.raises(TextError, match="line 2 has a NUL"):
+        decode_text(b"a\nb\0\nc")
+    assert decode_text(b"a\0", "utf-8") == "a\0"
 
 
 def test_overlong_line_is_rejected_before_its_end():
@@ -58,10 +81,3 @@ def test_line_is_yielded_while_pipe_is_open():
     with open(reader, "rb") as source, open(writer, "wb", buffering=0) as sink:
         sink.write(b"a\n")
         assert next(read_lines(source)) == "a\n"
-
-
-@pytest.mark.parametrize(
-    ("written", "requested"), [("utf-16-le", None), ("utf-16-be", "UTF16"), ("utf-8-sig", "cp1252")]
-)
-def test_byte_order_and_mark_of_non_latin_text(written, requested):
-    assert decode_text("Привет\n".encode(written), requested) == "Привет\n"

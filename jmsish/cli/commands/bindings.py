@@ -119,7 +119,7 @@ def read_changes(path: str) -> dict[str, Any]:
 def _parse_changes(data: bytes, path: str, source: str) -> dict[str, Any]:
     """Parse JSON or TOML, chosen by the file extension or, failing that, by the content."""
     try:
-        text = decode_text(data, legacy=False)
+        text = decode_text(data)
         if path.endswith(".toml") or not path.endswith(".json") and not text.lstrip().startswith("{"):
             parsed: Any = parse_toml(text)
         else:

@@ -179,7 +179,7 @@ def reload(broker: jmsish.EmbeddedBroker) -> None:
 
 def read_config(path: str) -> dict[str, Any]:
     try:
-        config: dict[str, Any] = parse_toml(read_text(path, legacy=False))
+        config: dict[str, Any] = parse_toml(read_text(path))
     except ValueError as error:
         raise CommandError(f"{path}: {error}") from error
     return config

@@ -142,7 +142,7 @@ def _require_present(users: UserTable, arguments: argparse.Namespace) -> None:
 
 def read_users(path: str, *, missing_ok: bool = False) -> UserTable:
     try:
-        return parse_users(read_text(path, legacy=False))
+        return parse_users(read_text(path))
     except FileNotFoundError:
         if missing_ok:
             return {}
@@ -164,7 +164,7 @@ def ask_password(*, twice: bool) -> str:
     """Prompt on the terminal, or read the first line of standard input if it is not a terminal."""
     if not sys.stdin.isatty():
         try:
-            return next(read_lines(sys.stdin.buffer, legacy=False, translate_newlines=False), "").rstrip("\r\n")
+            return next(read_lines(sys.stdin.buffer, translate_newlines=False), "").rstrip("\r\n")
         except TextError:
             raise CommandError("the password is not UTF-8") from None
     try:

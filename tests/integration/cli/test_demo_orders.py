@@ -147,7 +147,6 @@ def test_encodings() -> None:
     assert bodies("Zürich".encode()) == ["Zürich"]
     assert bodies("Zürich".encode("utf-8-sig")) == ["Zürich"]
     assert bodies("Zürich".encode("utf-16")) == ["Zürich"]
-    assert bodies("Zürich".encode("latin-1")) == ["Zürich"]
 
 
 def test_limit() -> None:

@@ -17,14 +17,21 @@ from tests.support.relay import DOWN, Relay
 
 @pytest.mark.slow
 @pytest.mark.parametrize("source", ["file", "stdin"])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
-def test_windows_text_is_decoded(broker, tmp_path, monkeypatch, capfd, encoding, source):
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_windows_text_is_decoded(broker, tmp_path, monkeypatch, encoding, source):
     data = "one\r\n€5 O’Brien\r\n".encode(encoding)
     (tmp_path / "in").write_bytes(data)
     monkeypatch.setattr(sys, "stdin", SimpleNamespace(buffer=io.BytesIO(data)))
     assert main(["send", broker.url, "q", str(tmp_path / "in") if source == "file" else "-"]) == 0
     assert bodies(broker, "q") == ["one", "€5 O’Brien"]
-    assert ("Windows-1252" in capfd.readouterr().err) == (encoding == "cp1252")
+
+
+@pytest.mark.parametrize("command", ["send URL q", "send URL q --file - --text", "demo -"])
+def test_legacy_encoding_is_not_guessed(broker, run_failing, command):
+    status, error = run_failing(*command.replace("URL", broker.url).split(), stdin="city\nŁódź\n".encode("cp1250"))
+    assert status == 1
+    assert "line 2 is not valid UTF-8; save the file as UTF-8, or name its encoding with --encoding" in error
+    assert not any(queue.depth for queue in broker.queues())
 
 
 def test_encoding_option_before_file(broker, run, run_failing, tmp_path):
