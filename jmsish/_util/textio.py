@@ -12,13 +12,15 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from pathlib import Path
 from typing import IO, Any
 
 if sys.version_info >= (3, 11):
     import tomllib
 else:
     import tomli as tomllib
+
+MAX_FILE_BYTES = 256 << 20
+"""The limit on an input that is read whole. Without one, an endless file would end only when memory runs out."""
 
 _CHUNK_SIZE = 1 << 16
 _LONGEST_MARK = len(codecs.BOM_UTF8)
@@ -38,9 +40,25 @@ class LineTooLongError(TextError):
     """A line exceeds the caller's limit."""
 
 
+class FileTooLargeError(TextError):
+    """An input exceeds the limit for reading it whole."""
+
+
+def read_bytes(stream: IO[bytes], limit: int | None = None) -> bytes:
+    """Read a stream to its end. Raise `FileTooLargeError` beyond ``limit`` bytes, by default `MAX_FILE_BYTES`."""
+    limit = limit or MAX_FILE_BYTES
+    data = io.BytesIO()
+    for chunk in _read_chunks(stream):
+        data.write(chunk)
+        if data.tell() > limit:
+            raise FileTooLargeError(f"the input is larger than the limit of {limit} bytes, or has no end")
+    return data.getvalue()
+
+
 def read_text(path: str | os.PathLike[str], *, legacy: bool = False) -> str:
     """Read a whole file of settings, as `read_lines` does without an encoding."""
-    return decode_text(Path(path).read_bytes())
+    with open(path, "rb") as stream:
+        return decode_text(read_bytes(stream))
 
 
 def decode_text(

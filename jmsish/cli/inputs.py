@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import IO
 
-from jmsish._util.textio import LineTooLongError, TextError, read_lines
+from jmsish._util.textio import FileTooLargeError, LineTooLongError, TextError, read_lines
 from jmsish.cli.errors import CommandError
 
 
@@ -53,19 +53,18 @@ def _blocking(stream: IO[bytes]) -> Iterator[IO[bytes]]:
         yield stream
 
 
-def input_lines(
-    stream: IO[bytes],
-    path: str,
-    encoding: str | None,
-    max_length: int | None = None,
-    *,
-    translate_newlines: bool = True,
-) -> Iterator[str]:
+def input_lines(stream: IO[bytes], path: str, encoding: str | None, max_length: int) -> Iterator[str]:
     """Yield the decoded lines of the input."""
-    name = input_name(path)
+    with explaining_errors(path, "raise --max-line-length, or stream the file with --file"):
+        yield from read_lines(stream, encoding, max_length=max_length)
+
+
+@contextmanager
+def explaining_errors(path: str, size_advice: str) -> Iterator[None]:
+    """Turn an error in reading text into a `CommandError`. ``size_advice`` is the cure for too much input."""
     try:
-        yield from read_lines(stream, encoding, max_length=max_length, translate_newlines=translate_newlines)
-    except LineTooLongError as error:
-        raise CommandError(f"{name}: {error}; raise --max-line-length, or stream the file with --file") from error
+        yield
+    except (FileTooLargeError, LineTooLongError) as error:
+        raise CommandError(f"{input_name(path)}: {error}; {size_advice}") from error
     except TextError as error:
-        raise CommandError(f"{name}: {error}, or name its encoding with --encoding") from error
+        raise CommandError(f"{input_name(path)}: {error}, or name its encoding with --encoding") from error

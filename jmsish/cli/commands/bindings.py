@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
+from typing import IO, Any
 
-from jmsish._util.textio import decode_text, parse_toml
+from jmsish._util.textio import decode_text, parse_toml, read_bytes
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import input_name, open_input
@@ -108,7 +108,7 @@ def read_changes(path: str) -> dict[str, Any]:
     """Read a TOML or JSON file that lists the bindings to `add` and `remove`."""
     source = input_name(path)
     with open_input(path) as stream:
-        parsed = _parse_changes(stream.read(), path, source)
+        parsed = _parse_changes(stream, path, source)
     unknown = [key for key in parsed if key not in ("add", "remove")]
     if unknown or not parsed:
         problem = f"has an unknown key {unknown[0]!r}" if unknown else "is empty"
@@ -116,10 +116,10 @@ def read_changes(path: str) -> dict[str, Any]:
     return parsed
 
 
-def _parse_changes(data: bytes, path: str, source: str) -> dict[str, Any]:
+def _parse_changes(stream: IO[bytes], path: str, source: str) -> dict[str, Any]:
     """Parse JSON or TOML, chosen by the file extension or, failing that, by the content."""
     try:
-        text = decode_text(data)
+        text = decode_text(read_bytes(stream))
         if path.endswith(".toml") or not path.endswith(".json") and not text.lstrip().startswith("{"):
             parsed: Any = parse_toml(text)
         else:

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from jmsish._util.extras import install_hint
+from jmsish._util.textio import read_text
 from jmsish.cli.errors import CommandError
 from jmsish.cli.parsing import OneLineParser, positive_int
 from jmsish.drivers.files import replace_file
@@ -120,8 +121,8 @@ def _read_authority(folder: Path) -> tuple[x509.Certificate, Key]:
     from cryptography.hazmat.primitives.asymmetric import ec
 
     try:
-        authority = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
-        key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), password=None)
+        authority = x509.load_pem_x509_certificate(read_text(folder / "ca.pem").encode())
+        key = serialization.load_pem_private_key(read_text(folder / "ca.key").encode(), password=None)
     except (ValueError, TypeError) as error:
         raise CommandError(
             f"cannot read {folder / 'ca.pem'} and ca.key: expected files created by `jmsish cert`"

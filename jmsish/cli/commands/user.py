@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from jmsish._util.textio import TextError, read_lines, read_text
+from jmsish._util.textio import LineTooLongError, TextError, read_lines, read_text
 from jmsish.broker.config.credentials import User, UserDirectory
 from jmsish.broker.config.users import ITERATIONS, SCRAM_KEYS, create_user, format_users, login_name, parse_users
 from jmsish.cli.errors import CommandError
@@ -16,6 +16,8 @@ from jmsish.cli.output import printable
 from jmsish.cli.parsing import OneLineParser, add_subparser, positive_int
 from jmsish.drivers.files import lock_for_update, replace_file
 from jmsish.drivers.piped_files import is_pipe
+
+MAX_PASSWORD_LENGTH = 65536
 
 EPILOG = """\
 examples:
@@ -164,7 +166,10 @@ def ask_password(*, twice: bool) -> str:
     """Prompt on the terminal, or read the first line of standard input if it is not a terminal."""
     if not sys.stdin.isatty():
         try:
-            return next(read_lines(sys.stdin.buffer, translate_newlines=False), "").rstrip("\r\n")
+            lines = read_lines(sys.stdin.buffer, max_length=MAX_PASSWORD_LENGTH, translate_newlines=False)
+            return next(lines, "").rstrip("\r\n")
+        except LineTooLongError:
+            raise CommandError(f"the password is longer than {MAX_PASSWORD_LENGTH} characters") from None
         except TextError:
             raise CommandError("the password is not UTF-8") from None
     try:

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import socket
 import sys
 from contextlib import closing
@@ -200,3 +201,39 @@ def test_pause_in_non_blocking_input_is_not_its_end(broker, monkeypatch):
         assert main(["send", broker.url, "q"]) == 0
         assert not os.get_blocking(read_end)
     assert bodies(broker, "q") == ["one", "two"]
+
+
+class Endless(io.RawIOBase):
+    """A pipe whose one line has no end."""
+
+    count = 0
+
+    def readable(self):
+        return True
+
+    def readinto(self, buffer):
+        self.count += 1
+        assert self.count < 100, "the command keeps reading"
+        buffer[:] = b"a" * len(buffer)
+        return len(buffer)
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["send URL q --envelope", "send URL q --file - --text", "send URL q --count 2", "demo -", "rebind URL amq.topic -",
+     "user add USERS alice"],
+)  # fmt: skip
+def test_endless_input_is_refused(broker, monkeypatch, capfd, tmp_path, command):
+    monkeypatch.setattr("jmsish._util.textio.MAX_FILE_BYTES", 1000)
+    monkeypatch.setattr("jmsish.cli.commands.send.MAX_FILE_BYTES", 1000)
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Endless())))
+    words = [{"URL": broker.url, "USERS": str(tmp_path / "users.toml")}.get(word, word) for word in command.split()]
+    assert main(words) == 1
+    assert re.search(r"than .*(1000|65536) (bytes|characters)", capfd.readouterr().err)
+
+
+@pytest.mark.parametrize("command", ["broker --check", "broker --config", "user list"])
+def test_oversized_settings_are_refused(run_failing, monkeypatch, tmp_path, command):
+    monkeypatch.setattr("jmsish._util.textio.MAX_FILE_BYTES", 1000)
+    (tmp_path / "settings.toml").write_text("=" * 1001)
+    assert "limit of 1000 bytes" in run_failing(*command.split(), str(tmp_path / "settings.toml"))[1]
