@@ -7,7 +7,7 @@ import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
-from tests.interop.support import RABBITMQ, TIMEOUT, fill, on_brokers, wait_until
+from tests.interop.support import RABBITMQ, TIMEOUT, fill, on_brokers, slow, wait_until
 from tests.support.relay import Relay
 from tests.support.supervision import run_worker_command
 
@@ -120,6 +120,22 @@ def test_early_reconnect_replays_no_history_whatever_the_clients_clock_says(serv
         with network.outage():
             publish(server, queue, range(3, 6))
         assert numbers(take(consumer, 3)) == [3, 4, 5]
+
+
+@streams
+@pytest.mark.parametrize("start", ["next", *slow(5)])
+def test_worker_gets_every_message_of_a_recreated_stream(server, queue, start):
+    worker, handled = jmsish.Worker(server.url, rabbitmq_stream_offset=start), []
+    worker.listener(queue)(lambda message: handled.append(int(message.body)))
+    with worker:
+        publish(server, queue, range(10))
+        wait_until(lambda: 9 in handled, "the old messages")
+        handled.clear()
+        server.delete_queue(queue.name)
+        server.declare_queue(queue.name)
+        publish(server, queue, range(100, 103))
+        wait_until(lambda: 102 in handled, "the new messages")
+    assert handled == [100, 101, 102]
 
 
 @streams
