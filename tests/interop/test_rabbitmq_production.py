@@ -9,7 +9,7 @@ import jmsish
 from jmsish.client.vendors.rabbitmq import monitor as rabbitmq_monitor
 from jmsish.client.vendors.rabbitmq.management import ManagementClient
 from jmsish.client.vendors.rabbitmq.provisioner import declarer_of, queues_of
-from jmsish.client.vendors.rabbitmq.queues import UNDESCRIBED
+from jmsish.client.vendors.rabbitmq.queues import UNDESCRIBED, queue_name
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, slow
 from tests.interop.test_rabbitmq_declare import Real, add_user
 from tests.support.app import blocking_api, take_bodies, wait_for
@@ -61,6 +61,14 @@ class TestAlarms(Real, DeclareFixtures):
                 with pytest.raises(jmsish.OperationTimeoutError, match="alarm"):  # It hides the queue's settings.
                     jms.declare_queue(queue, exclusive_consumer=True, timeout=2)
             assert not caught.value.outcome_unknown and jms.queue_info(queue).available == 1
+
+    @pytest.mark.slow
+    def test_topic_consumer_closes_although_it_cannot_unbind(self, server, session, name):
+        consumer = session.create_consumer(jmsish.Topic(name))
+        queue = queue_name(consumer._core.queue_address)
+        with alarm(server):
+            consumer.close()
+        wait_for(lambda: queue not in server.list_queues())
 
     @pytest.mark.parametrize("kind", ["memory", *slow("disk")])
     @pytest.mark.parametrize("api_name", ["sync", *slow("aio")])

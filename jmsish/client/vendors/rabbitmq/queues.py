@@ -175,6 +175,10 @@ class QueueManager:
         response = yield from self.client.request(f"check the binding of the queue {name!r}", "GET", path, waits=waits)
         return list(response.body)
 
+    def unbind(self, name: str, binding: Mapping[str, Any], *, waits: bool = True) -> Procedure[None]:
+        """Remove one of `list_bindings`. Its path has a hash of its arguments, which only the broker can compute."""
+        yield from self.client.request(f"unbind the queue {name!r}", "DELETE", binding["location"], waits=waits)
+
     def purge(self, name: str) -> Procedure[int | None]:
         """Remove the messages that no consumer holds. Return their number, or None if the queue is missing."""
         path = f"{queue_address(name)}/messages"
