@@ -172,6 +172,20 @@ class PublishingScenarios(QueueFixtures):
             other.send(f"/exchanges/{exchange}/key", "second")
 
     @pytest.mark.parametrize("publish", [by_producer, by_anonymous_producer])
+    def test_send_that_one_of_several_queues_rejects_has_an_unknown_outcome(self, url, other, exchange, publish):
+        full = f"{exchange}.full"
+        other.declare_queue(
+            full, arguments={"x-queue-type": "classic", "x-max-length": 0, "x-overflow": "reject-publish"}
+        )
+        for queue in (exchange, full):
+            other.bind_queue(queue, exchange, "key")
+        for address, is_unknown in ((f"/exchanges/{exchange}/key", True), (f"/queues/{full}", False)):
+            with pytest.raises(jmsish.SendRejectedError) as raised:
+                publish(url, [address])
+            assert raised.value.outcome_unknown == is_unknown
+        assert take(url, exchange)
+
+    @pytest.mark.parametrize("publish", [by_producer, by_anonymous_producer])
     @pytest.mark.parametrize("address", ["/queues/missing", "/exchanges/missing/key"])
     def test_missing_destination_is_not_suppressed(self, url, publish, address):
         with pytest.raises(jmsish.JMSError), suppress(jmsish.UnroutableError):
