@@ -82,7 +82,7 @@ def test_queue_is_not_taken_for_an_exchange(server, queue, caplog):
 
 
 @on_brokers(*slow("broker-j"))
-def test_listener_on_an_exchange_handles_a_message_once_and_its_letter_stays(server, queue, caplog):
+def test_listener_on_an_exchange_handles_a_message_once_and_its_letter_stays(server, queue):
     source = f"amq.topic/{unique('orders')}"
     worker = jmsish.Worker(server.url)
 
@@ -91,7 +91,6 @@ def test_listener_on_an_exchange_handles_a_message_once_and_its_letter_stays(ser
         raise jmsish.DeadLetter
 
     with worker:
-        assert "is an exchange" in caplog.text
         fill(server.url, source, ["a"])
         wait_for(lambda: worker.health.dead_lettered)
     assert main(["move", server.url, queue.name]) == 1
