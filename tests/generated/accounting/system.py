@@ -422,7 +422,8 @@ class System:
                 producer.send(letter, delivery_mode=jmsish.DeliveryMode.NON_PERSISTENT)  # as the selector needs
             return
         with self._session.create_producer(self._replay_queue) as producer:
-            producer.send(letter)
+            # A record holds only in the queue that it names.
+            producer.send(letter, properties={"jmsish_dead_letter_queue": str(producer.destination)})
         # On RabbitMQ, the command finds the origin only in a queue without a delivery limit.
         finds_origin = self._declares or self._server is None or self._server.transactions
         targets = [] if finds_origin else [origin]
