@@ -18,10 +18,11 @@ from jmsish.cli.workers.service import AsyncService, Loader, Service
 
 _log = logging.getLogger("jmsish.app")
 
-# No broker says whether it keeps groups together, and on some it depends on the queue.
+# The supervisor does not connect, so it knows neither the broker nor whether a queue has an exclusive consumer.
 _ORDER_WARNING = (
-    "%d processes divide the messages of %s between them, so their order is lost, except within a message group "
-    "(JMSXGroupID) on a broker that has groups; Artemis and ActiveMQ have them, and RabbitMQ does not"
+    "%d processes divide the messages of %s between them, so their order is lost; only the bundled broker always keeps "
+    "that of a message group (JMSXGroupID); to keep it elsewhere, declare the queue with exclusive_consumer=True, "
+    "which gives one process all its messages"
 )
 
 
@@ -30,7 +31,8 @@ def add_worker_arguments(parser: argparse.ArgumentParser) -> None:
         "--processes",
         metavar="N",
         type=positive_int,
-        help="run N processes, and replace one that dies or is stuck; above 1, only message groups keep their order",
+        help="run N processes, and replace one that dies or is stuck; above 1, messages lose their order unless the "
+        "queue is declared with exclusive_consumer=True, and only the bundled broker always keeps that of a group",
     )
     parser.add_argument(
         "--only",

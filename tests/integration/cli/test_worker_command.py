@@ -55,7 +55,8 @@ def test_stop_lets_the_handlers_of_all_processes_finish(start_busy, broker, tmp_
     (tmp_path / "gate").touch()
     assert command.wait() == 0
     assert sorted(take_bodies(broker.url, "out", 2)) == ["a", "b"]
-    assert "of queue://in between them, so their order is lost, except within a message group" in command.log
+    assert "of queue://in between them, so their order is lost" in command.log
+    assert "exclusive_consumer=True" in command.log
 
 
 @pytest.mark.skipif(WINDOWS, reason="Windows has no killpg")
