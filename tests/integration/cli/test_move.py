@@ -1,5 +1,7 @@
 """`jmsish move`, within one broker and between two."""
 
+import re
+import shlex
 from types import SimpleNamespace
 
 import pytest
@@ -73,6 +75,19 @@ def test_unknown_target_leaves_message(broker: jmsish.EmbeddedBroker, run_failin
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("message_id", [None, "ID:o'brien"])
+def test_advice_selects_the_message_without_a_target(broker, run, run_failing, message_id):
+    with jmsish.connect(broker.url) as connection:
+        producer = connection.create_session().create_producer("dead")
+        producer.disable_message_id = True
+        producer.send("a", message_id=message_id)
+        producer.send("b")
+    advice = re.search(", and (.*) to move only this message", run_failing("move", broker.url, "dead")[1])[1]
+    broker.declare_queue("orders")
+    run("move", broker.url, "dead", "orders", *shlex.split(advice))
+    assert bodies(broker, "orders") == ["a"]
+
+
 def test_move_stops_at_deleted_original_queue(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunFailing) -> None:
     """Earlier messages move, later ones stay, and the error suggests a working selector."""
     dead_letter(broker, "red 1", "blue 2")
