@@ -1,4 +1,4 @@
 """Internal: the `jmsish` command.
 
-`main` selects a command from `commands`, `demo`, `doctor` or `topology`. The other modules are helpers for them.
+`main` selects a command from `commands`, `demo`, `doctor`, `move`, `top` or `topology`. The other modules are helpers.
 """

@@ -28,7 +28,7 @@ GROUPS = {
         "send": ("commands.send", "send lines, JSON or files"),
         "receive": ("commands.receive", "consume messages and print them"),
         "browse": ("commands.browse", "view the messages on a queue"),
-        "move": ("commands.move", "move messages to another queue or broker"),
+        "move": ("move.command", "move messages to another queue or broker"),
     },
     "diagnose any broker": {
         "doctor": ("doctor.command", "diagnose a connection and test a broker's features"),

@@ -6,8 +6,8 @@ from concurrent.futures import Future
 import pytest
 
 import jmsish
-from jmsish.cli import move_window
 from jmsish.cli.main import main
+from jmsish.cli.move import window as move_window
 from tests.support.cli.commands import bodies
 from tests.support.scenarios.window_scenarios import BODIES, WINDOW, WindowScenarios, call_after_send, create_route
 

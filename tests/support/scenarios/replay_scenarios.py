@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from jmsish.cli.move_source import MoveConsumer, MoveFilter
+from jmsish.cli.move.source import MoveConsumer, MoveFilter
 from jmsish.client.connection import ClientConnection
 from tests.support.app import take, take_bodies, wait_for
 

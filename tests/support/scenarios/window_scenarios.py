@@ -9,7 +9,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from jmsish.cli.move_source import MoveFilter
+from jmsish.cli.move.source import MoveFilter
 from tests.interop.support import drain_queue
 from tests.support.app import TIMEOUT
 
@@ -18,7 +18,7 @@ BODIES = [f"{number:03}" for number in range(100)]
 DYING_MOVE = """
 import os, sys
 from jmsish.cli.main import main
-from jmsish.cli.move_source import MoveFilter
+from jmsish.cli.move.source import MoveFilter
 MoveFilter.record_sent = lambda _, copy: copy.body == "050" and os._exit(9)
 main(sys.argv[1:])
 """

@@ -14,11 +14,9 @@ import jmsish
 from jmsish.cli.artemis import ArtemisManagement, ArtemisQueue, NoAnswerError
 from jmsish.cli.dead_letters import DeadLetter, read_dead_letter
 from jmsish.cli.errors import CommandError
-from jmsish.cli.move_guard import TargetGuard, is_exchange
+from jmsish.cli.move.client import find_rabbitmq_queues, is_exchange, resolve, traits_of
+from jmsish.cli.move.guard import TargetGuard
 from jmsish.cli.queue_lookup import QueueLookup
-from jmsish.client.vendors.rabbitmq import subscriptions as rabbitmq_subscriptions
-from jmsish.client.vendors.rabbitmq.provisioner import queues_of
-from jmsish.destination import wire_name
 
 
 class _Subscription(NamedTuple):
@@ -55,7 +53,7 @@ class MoveTargets:
         self._given: _Target | None = None
         if target is None:
             return
-        if connection._core.vendor.transaction_scope is None:
+        if traits_of(connection).transaction_scope is None:
             self._given = self._attach(guard.require_receiver(target), must_exist=False)
             guard.check_receiver(self._given.producer)
         else:
@@ -106,13 +104,13 @@ class MoveTargets:
 
     def _attach_original_queue(self, letter: DeadLetter) -> _Target:
         """Attach to a source that is named like a queue. An exchange would drop the letter, or broadcast it."""
-        core = self._connection._core
-        if core.profile.name == "activemq" and "," in letter.source.name.partition("?")[0]:
+        if self._connection.metadata.profile.name == "activemq" and "," in letter.source.name.partition("?")[0]:
             raise _NoWayBackError(
                 f"is the composite {letter.source.name!r}, and each of its members would get a copy; "
                 "give one of them as TO"
             )
-        if letter.subscription != "" and not letter.source.name.startswith(core.vendor.exchange_prefixes):
+        exchange_prefixes = traits_of(self._connection).exchange_prefixes
+        if letter.subscription != "" and not letter.source.name.startswith(exchange_prefixes):
             target = self._attach(letter.source, must_exist=False)
             # Earlier releases did not mark such a letter.
             if not is_exchange(self._connection, target.producer):
@@ -153,15 +151,14 @@ class MoveTargets:
             if not address:
                 raise CommandError("the message does not say which of these topics it was published to")
             # An acceptor's multicastPrefix is no part of the address, unlike any other prefix.
-            prefixed = wire_name(letter.source, self._connection._core.prefixes)
+            prefixed = resolve(self._connection, letter.source)
             queues = self._artemis.queues_of(prefixed) or self._artemis.queues_of(topic)
             return [each for queue in queues if (each := _artemis_subscription(queue, address.partition("::")[0]))]
-        core = self._connection._core
-        manager = queues_of(core)
-        if manager is not None and letter.subscription is not None:  # RabbitMQ cannot list a topic's queues
-            client_id, address = letter.client_id, wire_name(letter.source, core.prefixes)
-            lookup = rabbitmq_subscriptions.find_queues(manager, client_id, letter.subscription, address)
-            rows = [(queue, letter.subscription, client_id) for queue in self._connection._driver.run(lookup)]
+        named, client_id = letter.subscription, letter.client_id
+        # RabbitMQ cannot list a topic's queues.
+        declared = None if named is None else find_rabbitmq_queues(self._connection, letter.source, named, client_id)
+        if named is not None and declared is not None:
+            rows = [(queue, named, client_id) for queue in declared]
         elif (listed := self._lookup.subscriptions(topic)) is not None:
             rows = listed
         else:

@@ -12,7 +12,7 @@ import jmsish
 from jmsish._util.time import monotonic
 from jmsish.cli.connection import await_confirmation, start_send
 from jmsish.cli.errors import CommandError
-from jmsish.cli.move_source import MoveFilter, send_options
+from jmsish.cli.move.source import MoveFilter, send_options
 from jmsish.cli.output import print_error
 from jmsish.engine.delivery import Delivery
 

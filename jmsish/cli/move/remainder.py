@@ -9,9 +9,9 @@ from __future__ import annotations
 from contextlib import suppress
 
 import jmsish
-from jmsish._api.deadline import Deadline
 from jmsish.cli.classic_pages import describe_early_end
-from jmsish.cli.move_source import MoveFilter
+from jmsish.cli.move.client import count_messages, create_browser, is_direct
+from jmsish.cli.move.source import MoveFilter
 
 _BROWSABLE = ("jmsish", "artemis", "activemq")  # another broker might take a browser for a consumer
 _COUNT_SECONDS = 5.0  # short, because the move has succeeded, and a renamed management address never answers
@@ -23,11 +23,11 @@ def describe_remainder(connection: jmsish.Connection, move_filter: MoveFilter, s
     selector = (selector or "").strip() or None
     remarks = []
     has_browsed = False
-    if connection.metadata.profile.name in _BROWSABLE and connection._core.is_direct:
+    if connection.metadata.profile.name in _BROWSABLE and is_direct(connection):
         with suppress(jmsish.JMSError):  # a remark is not worth an error, as for a user who may not browse
             remarks.append(_browse(connection, move_filter, selector))
             has_browsed = True
-    if (info := _count(connection, source)) is not None:
+    if (info := count_messages(connection, source, _COUNT_SECONDS)) is not None:
         counts = {"delayed": info.delayed, "held by other consumers": info.acquired}
         if not has_browsed and selector is None:
             counts["ready"] = info.available
@@ -40,15 +40,8 @@ def describe_remainder(connection: jmsish.Connection, move_filter: MoveFilter, s
 def _browse(connection: jmsish.Connection, move_filter: MoveFilter, selector: str | None) -> str | None:
     """Look for a message that the move should have taken. One that has come back after its move is meant to stay."""
     source = move_filter.queue
-    with connection.create_session() as session, session.create_browser(source._as_existing(), selector) as browser:
+    with connection.create_session() as session, create_browser(session, source, selector) as browser:
         if not all(map(move_filter.has_moved, browser)):
             kind = "messages" if selector is None else "matching messages"
             return f"{kind} remain on {source}, which the broker did not deliver to this command"
     return describe_early_end(connection, source, selector, 0)
-
-
-def _count(connection: jmsish.Connection, source: jmsish.Queue) -> jmsish.QueueInfo | None:
-    core = connection._core
-    with suppress(jmsish.JMSError):
-        return connection._driver.run(Deadline(core, _COUNT_SECONDS).bound(core.administration.describe(source)))
-    return None

@@ -8,9 +8,9 @@ from __future__ import annotations
 import jmsish
 from jmsish.cli.artemis import NoAnswerError, RouteGuard
 from jmsish.cli.errors import CommandError
+from jmsish.cli.move.client import is_exchange
 from jmsish.client.links import MandatoryTopic
 from jmsish.client.vendors import vendor_of
-from jmsish.codec.termini import Target
 from jmsish.options import ConnectionTarget
 
 _ADVICE = "to move the messages even if nobody gets them, add --allow-discard"
@@ -61,12 +61,3 @@ class TargetGuard(RouteGuard):
         if all(selectors):
             return "each of its subscribers has a selector, and Artemis discards a message that matches none"
         return None
-
-
-def is_exchange(connection: jmsish.Connection, producer: jmsish.MessageProducer) -> bool:
-    """Return whether a producer's queue has turned out to be an exchange, as the bundled broker says in its attach."""
-    if connection.metadata.remote_properties.get("product") != "jmsish" or not connection._core.is_direct:
-        return False
-    link = producer._core.link
-    granted = None if link is None else link.remote_target
-    return isinstance(granted, Target) and jmsish.Queue.capability not in granted.capabilities

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 import jmsish
@@ -14,11 +12,8 @@ from jmsish.app.dead_letters import Retry
 from jmsish.app.signals import StopSignals
 from jmsish.cli.dead_letters import copy_with_record, has_expired, read_first_send_time
 from jmsish.cli.errors import CommandError
-from jmsish.cli.prefetch import limit_prefetch
-from jmsish.client.expiry import is_dead_letter
-from jmsish.client.held import HeldDeliveries
+from jmsish.cli.move.client import HoldingConsumer, is_dead_letter, is_malformed, traits_of
 from jmsish.codec.message.forwarding import read_stated_priority, set_annotation
-from jmsish.engine.delivery import Delivery
 
 UNFILTERED = {"local_message_expiry": False, "max_redeliveries": None, "stream_threshold": None}
 """The connection options with which a consumer delivers every message, whole."""
@@ -59,7 +54,7 @@ class MoveFilter:
         self.signals = StopSignals()
         self._connection = inbound
         self._target = target
-        self._keeps_ids = not outbound._core.vendor.drops_known_ids
+        self._keeps_ids = not traits_of(outbound).drops_known_ids
         self._moves_expired = moves_expired
         self._move_id = secrets.token_hex(6)
         self._sent: set[tuple[str | None, int]] = set()
@@ -69,15 +64,15 @@ class MoveFilter:
 
     def admit(self, message: jmsish.Message) -> bool:
         """Return whether to move a message, and otherwise note why it stays."""
-        if message._source is None:  # It is malformed, which `copy` reports.
+        if is_malformed(message):  # `copy` reports that.
             return True
         if self.has_moved(message):
-            if _identify(message) in self._sent and not is_dead_letter(message._source, self.queue):
+            if _identify(message) in self._sent and not is_dead_letter(message, self.queue):
                 self.is_circular = True
             return False
         if self._moves_expired or not has_expired(message, self._connection):
             return True
-        if is_dead_letter(message._source, self.queue):
+        if is_dead_letter(message, self.queue):
             return True
         self._expired_count += 1
         return False
@@ -89,7 +84,7 @@ class MoveFilter:
 
     def copy(self, message: jmsish.Message) -> jmsish.Message:
         """Return the copy to send to the target. Raise `CommandError` if the message is malformed."""
-        if message._source is None:
+        if is_malformed(message):
             raise CommandError(
                 f"the next message on {self.queue} is malformed: remove it with "
                 "`jmsish receive URL FROM -n 1 --include-unreadable --file FILE`"
@@ -121,67 +116,19 @@ class MoveFilter:
             )
 
 
-class MoveConsumer:
-    """Receives messages without consuming them. At the end of its block, it releases those that were not accepted."""
+class MoveConsumer(HoldingConsumer):
+    """Holds a queue's messages, and returns those that a filter admits."""
 
     def __init__(
         self, session: jmsish.Session, move_filter: MoveFilter, selector: str | None, prefetch: int | None = None
     ) -> None:
+        super().__init__(session, move_filter.queue, selector, prefetch)
         self._filter = move_filter
-        self._driver = session._driver
-        self._consumer = session.create_consumer(move_filter.queue._as_existing(), selector, prefetch=prefetch)
-        # By default, a consumer returns malformed messages as undeliverable, and RabbitMQ then deletes them.
-        self._consumer.include_unreadable = True
-        self._held = HeldDeliveries(self._consumer._core, on_loss=lambda: None)
-        self._unaccepted: dict[Delivery, None] = {}
-
-    def __enter__(self) -> MoveConsumer:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        with suppress(jmsish.JMSError):  # if the connection is lost, the broker requeues them anyway
-            self._driver.call(self._give_back)
-            self._consumer.close()
-
-    def _give_back(self) -> None:
-        self._held.mark_unread(list(self._unaccepted))
-        self._held.stop_holding()  # Otherwise RabbitMQ is told to count the release as a worker's.
-
-    def limit_prefetch(self, wanted: int) -> None:
-        limit_prefetch(self._consumer, wanted)
 
     def receive(self) -> jmsish.Message | None:
         """Return the next message to move, or None at the end of the queue and after a stop signal."""
-        while not self._filter.signals.received and (message := self._consumer.receive_no_wait()) is not None:
-            delivery = self._held.received.popleft()
-            self._unaccepted[delivery] = None
+        while not self._filter.signals.received and (message := self.take()) is not None:
             if self._filter.admit(message):
                 return message
-            # The whole queue may stay, so keep none of its content.
-            delivery.payload = b""
-            delivery.context = None
+            self.leave_latest()
         return None
-
-    @property
-    def latest(self) -> Delivery:
-        """The delivery of the message that `receive` has just returned."""
-        return next(reversed(self._unaccepted))
-
-    def acknowledge(self, deliveries: Sequence[Delivery]) -> None:
-        """Remove messages from the queue, in a session without transactions."""
-        self._driver.call(self._settle, deliveries)
-        self._driver.flush()
-        self._driver.poll()
-
-    def _settle(self, deliveries: Sequence[Delivery]) -> None:
-        for delivery in deliveries:
-            if self._held.accept([delivery]):
-                del self._unaccepted[delivery]
-        self._consumer._core.session.deliveries.acknowledge(None)
-
-    def accept(self) -> bool:
-        """Add the latest message to the next commit. Return False if that can no longer succeed."""
-        is_accepted: bool = self._driver.call(self._held.accept, [self.latest])
-        if is_accepted:
-            self._unaccepted.popitem()
-        return is_accepted
