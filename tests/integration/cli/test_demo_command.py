@@ -163,19 +163,26 @@ def test_lower_broker_limit_fails_audit(
     assert "--max-attempts" in output
 
 
-def test_progress_bar_on_terminal(capsys: pytest.CaptureFixture[str]) -> None:
-    class Terminal(io.StringIO):
-        def isatty(self) -> bool:
-            return True
+class Terminal(io.StringIO):
+    def isatty(self) -> bool:
+        return True
 
-    for bar in (None, display._rich_bar):
-        screen = Terminal()
-        with pytest.MonkeyPatch.context() as patch:
-            if bar is None:  # as if rich were not installed
-                patch.setattr(display, "_rich_bar", lambda stream: None)
-            with display.show_progress(10, stream=screen) as update:
-                update(OrderTracker(10, 3, processed=10, next_order=11))
-        assert "10/10" in screen.getvalue().replace(" ", "")
+
+def draw_finished_bar() -> str:
+    screen = Terminal()
+    with display.show_progress(10, stream=screen) as update:
+        update(OrderTracker(10, 3, processed=10, next_order=11))
+    return screen.getvalue()
+
+
+def test_progress_bar_on_terminal() -> None:
+    pytest.importorskip("rich")
+    assert "10/10" in draw_finished_bar().replace(" ", "")
+
+
+def test_no_progress_bar_without_rich(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "rich", None)
+    assert draw_finished_bar() == ""
 
 
 @pytest.mark.slow

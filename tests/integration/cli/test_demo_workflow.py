@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from jmsish.cli.demo.audit import Audit, FinalMessage, OrderTracker, compare, count_inversions
-from jmsish.cli.demo.display import plain_table, table_rows
+from jmsish.cli.demo.display import format_table, table_rows
 from jmsish.cli.demo.orders import Order
 from jmsish.cli.demo.plan import Plan
 from jmsish.cli.demo.workflow import Queues, Worker, WorkflowError, collect, produce
@@ -139,7 +139,7 @@ def test_plan_validates_arguments() -> None:
 
 
 def test_table_alignment() -> None:
-    table = plain_table([("sent", "1,000", "ok"), ("lost", "0", "")])
+    table = format_table([("sent", "1,000", "ok"), ("lost", "0", "")])
     assert table.splitlines() == [
         "+------+-------+----+",
         "| sent | 1,000 | ok |",
