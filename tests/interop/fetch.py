@@ -14,14 +14,24 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+
+def _read_rabbitmq_version(home: str) -> str:
+    for application in Path(home).glob("plugins/rabbit-[0-9]*"):
+        return application.name.removeprefix("rabbit-")
+    raise ValueError(f"JMSISH_RABBITMQ_HOME is {home!r}: expected a folder with sbin and plugins/rabbit-VERSION")
+
+
 RHEA = "rhea@3.0.5"
 WS = "ws@8.18.0"
 QPID_JMS = "2.10.0"
 ARTEMIS = os.environ.get("JMSISH_ARTEMIS") or "2.56.0"
 BROKER_J = os.environ.get("JMSISH_BROKER_J") or "9.2.1"
 CLASSIC = os.environ.get("JMSISH_CLASSIC") or "6.1.6"
-RABBITMQ = os.environ.get("JMSISH_RABBITMQ") or "4.2.5"
-OTHER_RELEASES = any(os.environ.get(f"JMSISH_{name}") for name in ("ARTEMIS", "BROKER_J", "CLASSIC", "RABBITMQ"))
+RABBITMQ_HOME = os.environ.get("JMSISH_RABBITMQ_HOME")
+RABBITMQ = _read_rabbitmq_version(RABBITMQ_HOME) if RABBITMQ_HOME else os.environ.get("JMSISH_RABBITMQ") or "4.2.5"
+OTHER_RELEASES = any(
+    os.environ.get(f"JMSISH_{name}") for name in ("ARTEMIS", "BROKER_J", "CLASSIC", "RABBITMQ", "RABBITMQ_HOME")
+)
 # Maven mirrors can lack parts of the newest releases, so these parts come from earlier ones.
 ARTEMIS_DISTRIBUTION = {"2.58.0": "2.56.0"}.get(ARTEMIS, ARTEMIS)
 KAHADB = {"6.4.0": "6.3.3"}.get(CLASSIC, CLASSIC)
@@ -235,6 +245,17 @@ def classic(source: Path) -> str:
 
 
 def rabbitmq() -> Path:
+    """Return the folder of RabbitMQ 4's scripts."""
+    home = Path(RABBITMQ_HOME).resolve() if RABBITMQ_HOME else _install_rabbitmq() / "lib/rabbitmq"
+    return home / "sbin"
+
+
+def erlang() -> Path:
+    """Return the folder of the programs `erl` and `epmd` for RabbitMQ 4."""
+    return Path(program("erl", "JMSISH_RABBITMQ_HOME")).parent if RABBITMQ_HOME else _install_rabbitmq() / "bin"
+
+
+def _install_rabbitmq() -> Path:
     """Install RabbitMQ 4 and Erlang from conda-forge and return the environment's prefix."""
     with _locked_cache(f"rabbitmq-{RABBITMQ}") as folder:
         # A conda environment cannot be renamed into place, so a marker file shows that it is complete.

@@ -139,13 +139,13 @@ class RabbitMQ(_Node):
             "default_permissions.read = ^(?!forbidden).*",  # 4.2.5 swaps the default read and write permissions.
         )
         if self._seed is self:
-            self._start_epmd(fetch.rabbitmq() / "bin/epmd")
+            self._start_epmd(fetch.erlang() / "epmd")
 
     def command(self) -> list[str]:
-        return [str(fetch.rabbitmq() / "lib/rabbitmq/sbin/rabbitmq-server")]
+        return [str(fetch.rabbitmq() / "rabbitmq-server")]
 
     def environment(self) -> dict[str, str]:
-        return {**super().environment(), "PATH": f"{fetch.rabbitmq() / 'bin'}{os.pathsep}{os.environ['PATH']}"}
+        return {**super().environment(), "PATH": f"{fetch.erlang()}{os.pathsep}{os.environ['PATH']}"}
 
     def create_queue(self, behaviour: str = "plain") -> jmsish.Queue:
         queue = super().create_queue(behaviour)
@@ -212,7 +212,7 @@ class RabbitMQ(_Node):
 
     def control(self, *arguments: str) -> None:
         """Run rabbitmqctl against this node."""
-        command = [fetch.rabbitmq() / "lib/rabbitmq/sbin/rabbitmqctl", *arguments]
+        command = [fetch.rabbitmq() / "rabbitmqctl", *arguments]
         subprocess.run(command, env={**os.environ, **self.environment()}, check=True, timeout=START_TIMEOUT)
 
 
