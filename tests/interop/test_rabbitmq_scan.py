@@ -182,4 +182,4 @@ class TestRealQueues(Real, ScanFixtures):
         assert run("browse", queue, *login)[0] == ["order"]
         other = f"{queue}.other"
         send(url, other, ["order"])
-        assert f"cannot read queue://{other}: read access" in run("browse", other, *login, status=1)[1]
+        assert f"read access to queue '{other}'" in run("browse", other, *login, status=1)[1]

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, unquote, urlencode
 
 from jmsish.client.connection_session import ControlLink
+from jmsish.client.errors import wrap_error
 from jmsish.client.interfaces import ConnectionContext
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.vendors.rabbitmq.management import ManagementClient, ResourceAlarm, Response
@@ -93,16 +94,27 @@ class QueueManager:
     def find(self, name: str) -> Procedure[QueueDescription | None]:
         """Return a queue, or None if it is missing. This needs no permission, and never waits for an alarm to end.
 
-        The result is `UNDESCRIBED` during an alarm. According to RabbitMQ's source, it is also that from 4.2.7 and
-        4.3.1 on if the user has no permission on the queue, which a sender does not need.
+        The result is `UNDESCRIBED` during an alarm. From 4.2.7 and 4.3.1 on, it is also that if the user has no
+        permission on the queue, which a sender does not need.
         """
         try:
             return (yield from self.describe(name, waits=False))
         except (ResourceAlarm, JMSSecurityError):
             return UNDESCRIBED if (yield from self._exists(name)) else None
 
-    def describe(self, name: str, *, waits: bool = True) -> Procedure[QueueDescription | None]:
-        """Return the broker's description of a queue, or None if it is missing."""
+    def describe(self, name: str, *, waits: bool = True, needs: str = "read") -> Procedure[QueueDescription | None]:
+        """Return the broker's description of a queue, or None if it is missing.
+
+        A refusal names the permission that the caller `needs`. Any one would do for the look-up, and RabbitMQ itself
+        names the last that it has tried.
+        """
+        try:
+            return (yield from self._look_up(name, waits))
+        except JMSSecurityError as error:
+            text = str(error).replace(": configure access to", f": {needs} access to")
+            raise wrap_error(JMSSecurityError, text, error, "link") from None
+
+    def _look_up(self, name: str, waits: bool) -> Procedure[QueueDescription | None]:
         check_name(name, "queue")
         action, path = f"look up the queue {name!r}", queue_address(name)
         for attempt in range(_LOOKUP_ATTEMPTS):  # A queue is also unavailable while it is being deleted.
@@ -167,7 +179,7 @@ class QueueManager:
         yield from self.client.request(action, "POST", path, binding)
 
     def list_bindings(self, name: str, exchange: str, key: str, *, waits: bool = True) -> Procedure[list[Any]]:
-        """Return the bindings with a key. From 4.2.9 and 4.3.3, this needs the permissions to create one (untested)."""
+        """Return the bindings with a key. From 4.2.9 and 4.3.3, this needs the permissions to create one."""
         query = {"src": exchange, "dstq": name, "key": key}
         # After the percent-encoding, Erlang's uri_string:dissect_query also decodes references such as "&#65;", once.
         escaped = {field: value.replace("&#", "&#38;#") for field, value in query.items()}
