@@ -16,6 +16,7 @@ import pytest
 import jmsish
 from jmsish.testing import cut
 from tests.interop import fetch
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import TIMEOUT, on_brokers, wait_until
 from tests.support.docs.pages import read
 from tests.support.scenarios.exchange_scenarios import is_routed
@@ -48,12 +49,16 @@ LISTED = {
     "rabbitmq": {
         "order_after_two_lost_connections": Difference("0123", "1203", "restores the queue's order"),
         "large_body": Difference("ok", "SendRejectedError", "accepts a message above 16 MiB"),
-        "condition_of_a_full_queue": Difference("amqp:resource-limit-exceeded", None, "has an error condition"),
+        "condition_of_a_full_queue": Difference(
+            "amqp:resource-limit-exceeded", rabbitmq_release.FULL_QUEUE_CONDITION, "has an error condition"
+        ),
         "new_sender_to_a_queue_that_was_full": Difference("SendRejectedError", "ok", "refuses new sessions too"),
         "empty_key_for_one_word": Difference(True, False, "`*` matches an empty key"),
         "equivalent_patterns": Difference(False, True, "`#.*` and `*.#` are one binding"),
         "float_header_for_an_integer": Difference(True, False, "the header 1.0 matches 1"),
-        "priorities": Difference("57991144", "57199144", "has strict priorities"),
+        "priorities": Difference(
+            "57991144", "99754411" if rabbitmq_release.HAS_STRICT_PRIORITIES else "57199144", "has strict priorities"
+        ),
         "count_after_expiry": Difference(1, 3, "leaves expired messages out of `queue_info`"),
     },
 }

@@ -1,4 +1,5 @@
 """Runs each topology on a real RabbitMQ node and on its emulation, with and without a store. All three must agree.
+For a node of 4.3, the emulation follows the script for that release.
 
 A scenario asserts the outcome that matters, and returns everything else that an application could see.
 """
@@ -11,7 +12,9 @@ from queue import SimpleQueue
 import pytest
 
 import jmsish
+from jmsish.testing import cut
 from jmsish.types import Array, Timestamp
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import TIMEOUT, not_with, on_brokers, wait_until
 
 ACCEPT = 1
@@ -101,6 +104,7 @@ def attempt(function, *arguments, **keywords):
 def describe(message):
     return {
         "body": message.body,
+        "header": message._source.prefix.header._replace(ttl=None),
         "count": message.delivery_count,
         "redelivered": message.jms_redelivered,
         "expires": bool(message.jms_expiration),
@@ -147,12 +151,46 @@ def delivery_limit(topology):
     route = {"dead_letter_exchange": "", "dead_letter_routing_key": dead}
     work = topology.declare_queue("work", queue_type="quorum", delivery_limit=2, **route)
     topology.send(work, "a")
-    messages = [topology.receive(work, outcome) for outcome in (FAIL, RELEASE, FAIL)]
-    assert [message.annotations.get("x-delivery-count") for message in messages] == [None, 1, 2]
+    outcomes = (FAIL, RELEASE, FAIL) if rabbitmq_release.COUNTS_CLEAN_RETURNS else (FAIL, RELEASE, FAIL, FAIL)
+    messages = [topology.receive(work, outcome) for outcome in outcomes]
     letters = [topology.receive(dead, outcome) for outcome in (FAIL, ACCEPT)]
     assert list_deaths(letters[0]) == [(work, "delivery_limit", 1)]
-    assert letters[0].delivery_count == 3
-    return [describe(letter) for letter in letters]
+    assert letters[0].delivery_count == 1 + outcomes.count(FAIL)
+    return [describe(message) for message in messages + letters]
+
+
+@scenario()
+def counts_of_lost_connections(topology):
+    work = topology.declare_queue("work")
+    topology.send(work, "a")
+    descriptions = []
+    for _ in range(3):
+        with jmsish.connect(topology.url, prefetch=0) as connection:
+            connection.exception_listener = lambda error: None
+            session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+            descriptions.append(describe(session.create_consumer(work).receive(TIMEOUT)))
+            cut(connection)
+    return descriptions, topology.expect(work, "a")
+
+
+def exhaust(topology):
+    """Return a queue whose letter has exceeded its previous queue's limit, and that queue's own dead-letter queue."""
+    last = topology.declare_queue("last")
+    dead = topology.declare_queue("dead", delivery_limit=1, dead_letter_exchange="", dead_letter_routing_key=last)
+    work = topology.declare_queue("work", delivery_limit=1, dead_letter_exchange="", dead_letter_routing_key=dead)
+    topology.send(work, "a")
+    for _ in range(2):
+        topology.receive(work, FAIL)
+    return dead, last
+
+
+@scenario("quorum")
+def exhausted_letter_that_another_client_releases(topology):
+    dead, last = exhaust(topology)
+    with jmsish.connect(topology.url, profile="unknown", prefetch=0) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        settle(letter := session.create_consumer(f"/queues/{dead}").receive(TIMEOUT), RELEASE)
+        return describe(letter), topology.expect(last if rabbitmq_release.LIMITS_BROUGHT_COUNTS else dead, "a")
 
 
 @scenario("classic")
@@ -206,7 +244,7 @@ def dead_letter_without_a_target_is_held_on_request(topology):
     assert topology.send(work, "ab") == "ab"
     wait_until(lambda: topology.count(work) == 0, "the expiry")
     assert topology.send(work, "c") == ""
-    assert topology.jms.purge_queue(work) == 0
+    assert topology.jms.purge_queue(work) == (2 if rabbitmq_release.PURGES_HELD_LETTERS else 0)
 
 
 @scenario()
@@ -465,6 +503,6 @@ def test_emulation_agrees_with_a_real_node(server, tmp_path, run, queue_type):
     with Topology(server.url, prefix, queue_type) as topology:
         real = run(topology)
     for store in None, tmp_path / "store":
-        with jmsish.EmbeddedBroker(profile="rabbitmq", store=store) as broker:
+        with rabbitmq_release.emulating(), jmsish.EmbeddedBroker(profile="rabbitmq", store=store) as broker:
             with Topology(broker.url, prefix, queue_type) as topology:
                 assert run(topology) == real

@@ -10,6 +10,7 @@ from jmsish.client.vendors.rabbitmq import monitor as rabbitmq_monitor
 from jmsish.client.vendors.rabbitmq.management import ManagementClient
 from jmsish.client.vendors.rabbitmq.provisioner import declarer_of, queues_of
 from jmsish.client.vendors.rabbitmq.queues import UNDESCRIBED, queue_name
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, slow
 from tests.interop.test_rabbitmq_declare import Real, add_user
 from tests.support.app import blocking_api, take_bodies, wait_for
@@ -236,14 +237,17 @@ class TestRemovedBinding(Real, DeclareFixtures):
             wait_for(lambda: worker.health.processed)
 
     @pytest.mark.slow
-    def test_binding_that_cannot_be_restored_is_reported(self, server, url, declaring, name, monkeypatch):
+    def test_binding_that_cannot_be_restored_is_reported(self, server, url, declaring, name, monkeypatch, caplog):
         monkeypatch.setattr(rabbitmq_monitor, "CHECK_SECONDS", 0)
         with subscribe(jmsish.Worker(declaring), name):
             pass
         login = add_user(server, name, configure=NOTHING, write=DEFAULT_EXCHANGE, read=f"^{name}")
         with subscribe(jmsish.Worker(declaring, **login), name) as worker:
             self.remove_binding(server, name)
-            wait_for(lambda: re.search("cannot bind.*write access", worker.health.problem or ""))
+            if rabbitmq_release.HIDES_BINDINGS:
+                assert re.search("cannot check the binding.*write access.*silently gets nothing", caplog.text)
+            else:
+                wait_for(lambda: re.search("cannot bind.*write access", worker.health.problem or ""))
             server.manage("POST", f"bindings/%2F/e/amq.topic/q/{name}.subscription", {"routing_key": name})
             fill(url, f"topic://{name}", ["event"])
             wait_for(lambda: worker.health.processed and worker.health.healthy)

@@ -6,6 +6,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.queue_scan import QueueScan, scan_queue
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import drain_queue, fill, on_brokers, slow
 from tests.interop.test_rabbitmq_declare import Real, add_user, count_deliveries
 from tests.support.app import run_until, take, take_bodies, wait_for
@@ -136,7 +137,8 @@ class TestRealQueues(Real, ScanFixtures):
         """The client cannot see a policy, which is why the command and the manual warn."""
         server.manage("PUT", f"policies/%2F/{name}", {"pattern": f"^{name}$", "definition": {"delivery-limit": 1}})
         send(url, name, ["order"])
-        assert [run("browse", name)[0] for _ in range(3)] == [["order"], ["order"], []]
+        last = [] if rabbitmq_release.COUNTS_CLEAN_RETURNS else ["order"]
+        assert [run("browse", name)[0] for _ in range(3)] == [["order"], ["order"], last]
 
     def test_brokers_own_dead_letter_returns_with_its_routing_key(self, server, url, run, queue):
         source = f"{queue}.source"

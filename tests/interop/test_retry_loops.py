@@ -3,6 +3,7 @@
 import pytest
 
 import jmsish
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, fill, on_brokers, slow
 from tests.support.scenarios.retry_loop_scenarios import (
     QUEUES,
@@ -98,7 +99,7 @@ def test_none_mode_without_prefetch_takes_one_message(server, queue):
 @pytest.mark.slow
 @on_brokers("rabbitmq:classic")
 @pytest.mark.parametrize("is_streamed", [False, True], ids=["ack-type", "streamed"])
-def test_count_stops_at_two_on_a_classic_queue(server, queue, is_streamed):
+def test_count_on_a_classic_queue_passes_two_only_if_the_queue_counts(server, queue, is_streamed):
     fill(server.url, queue, [bytes(1_500_000 if is_streamed else 1)])
     counts = []
     with jmsish.connect(server.url, stream_threshold=1000, prefetch=0) as connection:
@@ -112,4 +113,4 @@ def test_count_stops_at_two_on_a_classic_queue(server, queue, is_streamed):
             else:
                 message.set_int_property("JMS_AMQP_ACK_TYPE", 4)
                 message.acknowledge()
-    assert counts == [1, 2, 2, 2]
+    assert counts == ([1, 2, 3, 4] if rabbitmq_release.CLASSIC_QUEUES_COUNT else [1, 2, 2, 2])

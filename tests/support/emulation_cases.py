@@ -1,6 +1,7 @@
 """Product-specific behaviour, checked on both the emulations and the real brokers."""
 
 import uuid
+from contextlib import nullcontext
 
 import pytest
 
@@ -124,7 +125,12 @@ def commit_fails_after_refused_presettled_send(url, missing):
     return False
 
 
-def check_rabbitmq_routes(url, name):
+def expect_refused_address(is_refused):
+    """Return a block that must fail as RabbitMQ 4.3 fails a version 1 address, or else must succeed."""
+    return pytest.raises(jmsish.JMSError, match="amqp_address_v1_not_permitted") if is_refused else nullcontext()
+
+
+def check_rabbitmq_routes(url, name, takes_version_1=True):
     """Check the exchange and routing key for each form of address, with a producer of its own and an anonymous one."""
     direct = dict.fromkeys([name, f"/queues/{name}", f"/queue/{name}", f"/amq/queue/{name}"], ("", name))
     through_exchange = [f"/topic/{name}", f"/exchange/amq.topic/{name}", f"/exchanges/amq.topic/{name}"]
@@ -132,15 +138,18 @@ def check_rabbitmq_routes(url, name):
         receiving, sending = subscriber.create_session(), sender.create_session()
         queue, topic = (receiving.create_consumer(kind(name)) for kind in (Queue, Topic))
         for address, route in (direct | dict.fromkeys(through_exchange, ("amq.topic", name))).items():
-            sending.create_producer(Queue(address)).send("a")
-            if is_version_2 := address.startswith(("/queues/", "/exchanges/")):  # only these are valid in a message
+            is_version_2 = address.startswith(("/queues/", "/exchanges/"))
+            is_taken = is_version_2 or takes_version_1
+            with expect_refused_address(not is_taken):
+                sending.create_producer(Queue(address)).send("a")
+            if is_version_2:  # only these are valid in a message
                 sending.create_producer().send("a", destination=Queue(address))
-            for _ in range(1 + is_version_2):
+            for _ in range(is_taken + is_version_2):
                 annotations = (topic if route[0] else queue).receive(timeout=TIMEOUT).annotations
                 assert (annotations["x-exchange"], annotations["x-routing-key"]) == route
 
 
-def check_quorum_queue(url, name):
+def check_quorum_queue(url, name, counts_releases=True):
     queue, missing = Queue(f"/queues/{name}"), Queue("/queues/missing")
     with _connect(url) as connection:
         session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
@@ -164,4 +173,4 @@ def check_quorum_queue(url, name):
             counts.append(message.delivery_count)
             message.properties["JMS_AMQP_ACK_TYPE"] = 3  # released
             message.acknowledge()
-        assert counts == [1] * 21
+        assert counts == [1] * (21 if counts_releases else 30)

@@ -6,6 +6,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import drain_queue, fill, on_brokers, slow
 from tests.support.app import TIMEOUT, run_until, wait_for
 from tests.support.scenarios.list_scenarios import collect
@@ -29,7 +30,8 @@ def test_move_into_a_full_queue_returns_only_the_refused_message(server, queue):
     for _ in range(REPEATS):
         assert main(["move", server.url, queue.name, target, "--window", "100"]) == 1
     # The help warns of the one message that each run must try.
-    assert drain_queue(server.url, queue, len(BODIES) - 1) == BODIES[1:]
+    kept = BODIES[1:] if rabbitmq_release.COUNTS_CLEAN_RETURNS else BODIES
+    assert drain_queue(server.url, queue, len(kept)) == kept
 
 
 @pytest.mark.parametrize("name", ["exists", *slow("missing/file")])

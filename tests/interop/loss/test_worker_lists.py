@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import jmsish
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import drain_queue, on_brokers, slow
 from tests.support.app import TIMEOUT, run_until, take, wait_for
 from tests.support.scenarios.list_scenarios import (
@@ -55,9 +56,9 @@ def test_deployment_keeps_the_order_of_an_exclusive_queue(server, site, app, err
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize(("limit", "kept"), [(1, 9), (2, 10)])
+@pytest.mark.parametrize(("limit", "kept"), [(1, 9 if rabbitmq_release.COUNTS_CLEAN_RETURNS else 10), (2, 10)])
 def test_stops_during_a_pause_spend_no_low_delivery_limit_on_order(server, site, app, limit, kept):
-    """With a limit of 1, RabbitMQ deletes the message that has paused twice."""
+    """With a limit of 1, RabbitMQ 4.2 deletes the message that has paused twice."""
     site.source = f"limited.{uuid.uuid4().hex}"
     with jmsish.JMSTemplate(site.url) as jms:
         jms.declare_queue(site.source, arguments={"x-delivery-limit": limit})

@@ -1,0 +1,28 @@
+"""How the tested release of RabbitMQ 4 differs from the others. Tests ask here, and compare no version themselves."""
+
+from contextlib import nullcontext
+
+from tests.interop import fetch
+from tests.support.rabbitmq_4_3 import scripted_4_3
+
+_VERSION = tuple(int(number) for number in fetch.RABBITMQ.split(".")[:3])
+_IS_4_3 = _VERSION >= (4, 3)
+
+COUNTS_CLEAN_RETURNS = not _IS_4_3
+"""Whether a release counts toward a quorum queue's delivery limit."""
+LIMITS_BROUGHT_COUNTS = _IS_4_3
+"""Whether that limit includes the failures that a dead letter has had in its previous queue."""
+CLASSIC_QUEUES_COUNT = _IS_4_3
+"""Whether a classic queue counts failed deliveries, and one for each message after an unclean restart."""
+HAS_CONSUMER_TIMEOUT = _IS_4_3
+"""Whether a quorum queue takes a message back from an AMQP 1.0 consumer."""
+HAS_STRICT_PRIORITIES = _IS_4_3
+TAKES_VERSION_1_ADDRESSES = not _IS_4_3
+PURGES_HELD_LETTERS = _IS_4_3
+"""Whether a purge removes the at-least-once dead letters that have not reached a target yet."""
+FULL_QUEUE_CONDITION = "amqp:resource-limit-exceeded" if _IS_4_3 else None
+HIDES_BINDINGS = _VERSION >= (4, 3, 3) or (4, 2, 9) <= _VERSION < (4, 3)
+"""Whether looking up a binding needs the permissions to create it."""
+
+emulating = scripted_4_3 if _IS_4_3 else nullcontext
+"""A block within which the `rabbitmq` emulation must agree with this release."""
