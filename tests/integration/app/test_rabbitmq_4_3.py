@@ -1,0 +1,26 @@
+"""The client against the script for RabbitMQ 4.3. `tests/interop` runs the same scenarios on the real broker."""
+
+import pytest
+
+import jmsish
+from tests.support.rabbitmq_4_3 import scripted_4_3
+from tests.support.scenarios.rabbitmq_count_scenarios import ClassicQueueScenarios
+
+pytestmark = pytest.mark.safety
+
+
+@pytest.fixture
+def broker():
+    with scripted_4_3(), jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
+        yield broker
+
+
+@pytest.fixture
+def url(broker):
+    return broker.listen().url
+
+
+class TestClassicQueue(ClassicQueueScenarios):
+    @pytest.fixture
+    def counts(self):
+        return True
