@@ -1,9 +1,11 @@
 """The client against the script for RabbitMQ 4.3. `tests/interop` runs the same scenarios on the real broker."""
 
+from functools import partial
+
 import pytest
 
 import jmsish
-from tests.support.rabbitmq_4_3 import scripted_4_3
+from tests.support.rabbitmq_4_3 import mark_after_crash, scripted_4_3
 from tests.support.scenarios.rabbitmq_count_scenarios import ClassicQueueScenarios
 
 pytestmark = pytest.mark.safety
@@ -24,3 +26,7 @@ class TestClassicQueue(ClassicQueueScenarios):
     @pytest.fixture
     def counts(self):
         return True
+
+    @pytest.fixture
+    def crash_broker(self, broker):
+        return partial(mark_after_crash, broker)

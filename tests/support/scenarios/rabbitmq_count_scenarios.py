@@ -27,7 +27,10 @@ class CountFixtures:
 
 
 class ClassicQueueScenarios(CountFixtures):
-    """A classic queue counts failed deliveries from 4.3 on, but it has no limit. The fixture `counts` says if it does."""
+    """A classic queue counts failed deliveries from 4.3 on, but it has no limit.
+
+    Subclasses also supply `counts`, which says whether it does, and the function `crash_broker`.
+    """
 
     @pytest.fixture
     def site(self, url, jms, name):
@@ -64,3 +67,19 @@ class ClassicQueueScenarios(CountFixtures):
         worker = app.Worker(site.url)
         site.listen(worker, max_deliveries=3)(lambda message: None)
         run_until(worker, **{"dead_lettered" if counts else "processed": 1})
+
+    @pytest.mark.slow
+    def test_crash_of_the_broker_costs_the_backlog_no_attempt(self, app, site, crash_broker):
+        site.send("a", "b", "c")
+        crash_broker(site.source)
+        worker, calls = app.Worker(site.url), []
+
+        @site.listen(worker, max_attempts=2)
+        def fail_once(message: jmsish.Message, context):
+            calls.append((message.body, context.attempt, message.delivery_count))
+            if [body for body, *_ in calls].count(message.body) == 1:
+                raise KeyError(message.body)
+
+        with worker:
+            wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 3)
+        assert calls == [(body, attempt, 2) for body in "abc" for attempt in (1, 2)]
