@@ -6,7 +6,8 @@ from jmsish import AcknowledgeMode, Queue
 from jmsish.client.commit import commit
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.receive import receive as receive_message
-from tests.protocol.client.test_artemis_order import AUTO, describe, receive, refuse_spares, start
+from jmsish.codec.states import AmqpError
+from tests.protocol.client.test_artemis_order import AUTO, describe, receive, start
 from tests.support.protocol.racing_peer import RacingPeer
 
 
@@ -56,6 +57,12 @@ def start_two(mode=AUTO, **options):
     assert receive(peer, second, 1) == "2"
     peer.take_log()
     return peer, session, first, second
+
+
+def test_sweep_adds_three_round_trips_to_an_empty_poll():
+    peer, _, _, second = start_two()
+    assert receive(peer, second, 1) == "none"
+    assert peer.take_writes().endswith("drain | attach, credit 10, drain | drain | detach")
 
 
 def test_message_that_stays_stranded_during_a_sweep_precedes_those_of_the_spare():
@@ -132,11 +139,13 @@ def test_no_spare_goes_through_a_router():
     assert spares == []
 
 
-def test_refusal_of_a_spare_is_remembered():
+def test_refusal_of_a_spare_is_remembered_and_loses_no_message():
     peer, _, first, _ = start_two()
-    refuse_spares(peer)
+    accept, full = peer.answer_attach, AmqpError("amqp:internal-error", "AMQ229200")
+    peer.answer_attach = lambda link: link.refuse(full) if link.remote_properties else accept(link)
     spares = record_spares(peer)
-    assert receive(peer, first, 3) == "none none none"
+    peer.script(drain=[1])
+    assert receive(peer, first, 3) == "3 none none"
     assert len(spares) == 1
 
 

@@ -29,7 +29,8 @@ def peek_first(consumer: ClientConsumer, deadlines: Deadlines) -> Procedure[list
     spare = SpareLink(consumer)
     spare.browsing = consumer.subscription is None
     try:
-        yield from spare.open(deadlines())
+        spare.request_link()
+        yield spare.attached, deadlines()
         if (link := spare.link) is None:
             return None
         spare.drain.announce_requeue()  # This discards a body that would be streamed.

@@ -20,11 +20,6 @@ class SpareLink(ClientConsumer):
             subscription=model.subscription,
         )
 
-    def open(self, deadline: float | None) -> Procedure[None]:
-        self.request_link()
-        yield self.attached, deadline
-        self.drain.withhold_credit()
-
     def fetch(self, deadline: float | None, credit: int = 0) -> Procedure[None]:
         """Drain the link, with at least this much credit."""
         yield from self.drain.wait(self.drain.start(self.link, credit=credit), deadline)
