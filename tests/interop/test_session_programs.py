@@ -43,17 +43,10 @@ class Program:
         # RabbitMQ reorders what a closing consumer returns. It and Classic's subscriptions also count that.
         self.keeps_order = self.consumer_count == 1 and server.name != "rabbitmq"
         self.counts_exactly = server.name != "rabbitmq" and not (server.name == "classic" and self.is_durable)
-        # Without a prefetch, recovered messages wait in the queue, where Artemis's direct delivery can overtake them.
-        # The manual lists the two cases that the client cannot repair: a suspected delay, and the next session.
-        self.recover_pauses_sender = server.name == "artemis" and not self.is_transacted and self.prefetch == 0
 
     @property
     def is_transacted(self):
         return self.mode is jmsish.AcknowledgeMode.TRANSACTED
-
-    @property
-    def is_sender_paused(self):
-        return self.recover_pauses_sender and any(self.failures[body] for body in self.available)
 
     def connect(self, stack):
         connect = lambda: jmsish.connect(self.server.url, client_id=self.name)  # noqa: E731
@@ -114,8 +107,6 @@ class Program:
         bodies = [message.body for message in self.held]
         if any(self.failures[body] >= MAX_FAILURES for body in bodies):
             return
-        if self.recover_pauses_sender:
-            self.sender.wait()
         self.session.rollback() if self.is_transacted else self.session.recover()
         self.failures.update(bodies)
         self.available, self.held, self.uncommitted = [*bodies, *self.available], [], []
@@ -160,7 +151,7 @@ class Program:
             self.sender = self.stack.enter_context(sender)
             steps = LIVE_STEPS if self.is_live else STEPS
             for step in self.random.choices(list(steps), list(steps.values()), k=40):
-                if self.is_live and len(self.available) < 2 and not self.is_sender_paused:
+                if self.is_live and len(self.available) < 2:
                     self.feed()
                 self.trace.append(step)
                 getattr(self, step)()

@@ -24,6 +24,16 @@ def test_unacknowledged_message_is_first_for_the_next_session():
     assert receive_in_next_session(peer, 2) == "1* 2"
 
 
+@pytest.mark.parametrize("closes_consumer", [False, True])
+def test_message_that_a_consumer_without_prefetch_has_recovered_is_first_for_the_next_session(closes_consumer):
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.run(session.recover())
+    if closes_consumer:
+        peer.run(consumer.close())
+    peer.run(session.close())
+    assert receive_in_next_session(peer, 2) == "1* 2"
+
+
 def test_unacknowledged_message_of_a_closed_consumer_is_first_for_the_next_session():
     peer, session, consumer = start(CLIENT, sent=1)
     peer.run(consumer.close())

@@ -10,6 +10,9 @@ tells of that setting, so the consumer tests for it: at a recover, it fetches on
 
 A look ahead that ends without a returned message counts as the last row, even after the first. Otherwise the consumer
 would go on searching for messages that its competitors have taken.
+
+The other message may also have overtaken the returned one, on a queue without a delay. While it *suspects* a delay, a
+consumer therefore still looks ahead where that releases nothing, or if a browser finds a returned message first.
 """
 
 from __future__ import annotations
@@ -31,6 +34,9 @@ class DelayEvidence:
 
     def must_test(self, consumer: ClientConsumer) -> bool:
         return not (consumer.prefetch or consumer.closing or consumer in self._undelayed or consumer in self._missed)
+
+    def is_suspected(self, consumer: ClientConsumer) -> bool:
+        return consumer in self._missed
 
     def allows_long_search(self, consumer: ClientConsumer) -> bool:
         """Return whether the consumer's returned messages come back: neither a delay nor a competitor takes them."""

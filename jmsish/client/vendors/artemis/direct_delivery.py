@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
-from jmsish.client.vendors.artemis.sweep import may_read_ahead
+from jmsish.client.vendors.artemis.sweep import can_fetch_unasked, may_read_ahead
 from jmsish.codec import DecodeError
 from jmsish.codec.message import GROUP_ID, GROUP_SEQUENCE, peek_properties
 from jmsish.engine.delivery import Delivery
@@ -47,7 +47,8 @@ def can_fetch_for_detach(consumer: ClientConsumer) -> bool:
     """Return whether a link has no message for its detach, and may fetch one."""
     if consumer.buffer or not consumer.session.connection.vendor.closes_without_release:
         return False
-    return may_read_ahead(consumer)
+    # Only a transacted session can read a special queue safely, so any other need not spare one.
+    return can_fetch_unasked(consumer) if consumer.session.transaction is None else may_read_ahead(consumer)
 
 
 def fetch_for_detach(consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
