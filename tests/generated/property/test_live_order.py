@@ -3,7 +3,6 @@
 import os
 import random
 from collections import Counter
-from contextlib import suppress
 
 import pytest
 
@@ -14,10 +13,6 @@ from tests.support.protocol.racing_peer import RacingPeer
 
 SEEDS = int(os.environ.get("JMSISH_ORDER_SEEDS", "150"))
 STEPS = {"receive": 10, "send": 1, "commit": 3, "fail": 4, "reopen": 1, "switch": 1}
-
-
-class GuaranteeEnds(Exception):
-    """The program has met a case in which the guarantees promise every message, but not their order."""
 
 
 class Program:
@@ -31,11 +26,9 @@ class Program:
         self.prefetch, self.rate = choose([0, 1, 2, 5, 1000]), choose([0.1, 0.3, 0.6])
         self.consumers = [self.peer.consumer(self.session, self.prefetch)]
         self.done, self.held, self.failures, self.direct = 0, 0, Counter(), 0
-        self.left_empty, self.may_be_late = set(), set()
         self.peer.race = self.race
 
     def race(self, moment):
-        self.note_stranded()
         is_far_ahead = self.peer.sent > self.done + self.held + 8
         if is_far_ahead or self.random.random() > (self.rate / 5 if moment == "frame" else self.rate):
             return 0
@@ -55,33 +48,11 @@ class Program:
         self.peer.core.now += 3600  # Every fetch from an idle consumer is due.
         delivery = self.peer.run(receive(self.consumers[-1], None, wait=self.random.random() < 0.7))
         assert delivery is not None
-        self.note_stranded()
-        if int(delivery.context.body) != expected and expected in self.may_be_late:
-            self.receive_rest(delivery)
-            raise GuaranteeEnds
         assert int(delivery.context.body) == expected
         assert delivery.context.delivery_count == 1 + self.failures[expected]
         self.held += 1
         if self.peer.sent == expected:
             self.direct = 0
-
-    def leave(self):
-        """Note whether the consumer that the program stops reading has nothing to release."""
-        if not self.consumers[-1].buffer:
-            self.left_empty.add(self.consumers[-1].link.name)
-
-    def note_stranded(self):
-        for link, entries in self.peer.stranded.items():
-            if link.name in self.left_empty:
-                self.may_be_late.update(entry.number for entry in entries)
-
-    def receive_rest(self, delivery):
-        self.peer.race, numbers = lambda moment: 0, []
-        while delivery is not None:
-            numbers.append(int(delivery.context.body))
-            self.peer.core.now += 3600
-            delivery = self.peer.run(receive(self.consumers[-1], None, wait=False))
-        assert sorted(numbers) == list(range(self.done + self.held + 1, self.peer.sent + 1))
 
     def commit(self):
         if self.session.controller is None:
@@ -97,26 +68,21 @@ class Program:
 
     def reopen(self):
         if len(self.consumers) == 1:
-            self.leave()
             self.peer.run(self.consumers.pop().close())
             self.consumers.append(self.peer.consumer(self.session, self.prefetch))
 
     def switch(self):
         if len(self.consumers) == 2:
-            self.leave()
             self.peer.run(self.consumers.pop().close())
-            self.left_empty.discard(self.consumers[0].link.name)
         else:
             self.receive()
             self.commit()
-            self.leave()
             self.consumers.append(self.peer.consumer(self.session, self.prefetch))
 
     def run(self):
-        with suppress(GuaranteeEnds):
-            for step in self.random.choices(list(STEPS), list(STEPS.values()), k=40):
-                self.peer.log.append(step.upper())
-                getattr(self, step)()
+        for step in self.random.choices(list(STEPS), list(STEPS.values()), k=40):
+            self.peer.log.append(step.upper())
+            getattr(self, step)()
 
 
 @pytest.mark.slow
