@@ -139,6 +139,16 @@ def test_channel_of_an_unanswered_begin_is_not_reused_either():
     assert [(frame.name, frame.channel) for frame in peer.read()] == [("begin", 0), ("end", 0), ("begin", 1)]
 
 
+def test_each_ending_session_costs_one_placeholder_however_many_begin(monkeypatch):
+    peer, opened = RawPeer(server=False).open(), []
+    backend = type(peer.engine.backend)
+    open_session = backend._open_session
+    monkeypatch.setattr(backend, "_open_session", lambda *arguments: opened.append(open_session(*arguments)))
+    for _ in range(30):
+        peer.engine.begin().end()
+    assert len(opened) == 30 + 29
+
+
 def test_frame_that_proton_rejects_closes_the_connection():
     peer = RawPeer(channel_max=0xFFFF).open()
     [close] = peer.send("begin", 40_000, next_outgoing_id=0, incoming_window=1, outgoing_window=1)
