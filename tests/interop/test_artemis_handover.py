@@ -34,6 +34,11 @@ def recover(session, consumer, send):
     session.recover()
 
 
+def recover_after_the_close(session, consumer, send):
+    close_consumer_first(session, consumer, send)
+    session.recover()
+
+
 def close_before_finishing(session, consumer, send):
     send("done")
     send("old")
@@ -50,6 +55,7 @@ def close_before_finishing(session, consumer, send):
         (leave_unacknowledged, False, 1000),
         (close_consumer_first, False, 1000),
         (recover, False, 0),
+        (recover_after_the_close, False, 1000),
         (close_before_finishing, False, 1000),
         (close_before_finishing, True, 1000),
     ],

@@ -34,10 +34,12 @@ def test_message_that_a_consumer_without_prefetch_has_recovered_is_first_for_the
     assert receive_in_next_session(peer, 2) == "1* 2"
 
 
-def test_unacknowledged_message_of_a_closed_consumer_is_first_for_the_next_session():
+@pytest.mark.parametrize("end", [ClientSession.close, ClientSession.recover])
+def test_unacknowledged_message_of_a_closed_consumer_is_first_for_the_next_session(end):
     peer, session, consumer = start(CLIENT, sent=1)
     peer.run(consumer.close())
-    peer.run(session.close())
+    peer.run(end(session))
+    assert consumer.link is None
     assert receive_in_next_session(peer, 2) == "1* 2"
 
 

@@ -26,11 +26,8 @@ class SpareLink(ClientConsumer):
 
     def return_all(self, deadline: float | None) -> Procedure[None]:
         """Detach, and wait until the queue has the messages again."""
-        has_messages = bool(self.buffer)
         self.abandon()
-        yield self.ended, deadline
-        if has_messages and self.session.is_active and not self.session.is_interrupted:
-            yield self.session.round_trip(), deadline  # Artemis responds to the detach before it requeues.
+        yield from wait_for_requeue(self, deadline)
 
     def detach(self, *, is_awaited: bool = True) -> None:
         super().detach()  # Artemis would never answer a detach that arrived together with the attach.
@@ -40,3 +37,14 @@ class SpareLink(ClientConsumer):
 
     def on_interrupted(self, interruption: Interrupted) -> None:
         self.fail(interruption)
+
+
+def wait_for_requeue(consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
+    """Wait until the queue has the unread messages of a consumer whose detach has just been written."""
+    session = consumer.session
+    if consumer.link is None or consumer.link.attached:
+        return
+    has_messages = bool(consumer.buffer)
+    yield consumer.ended, deadline
+    if has_messages and session.is_active and not session.is_interrupted:
+        yield session.round_trip(), deadline  # Artemis responds to the detach before it requeues.
