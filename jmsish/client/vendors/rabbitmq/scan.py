@@ -103,7 +103,8 @@ class ScanLink(ControlLink):
             complete(self._drained)
 
     def on_taken_back(self, delivery: Delivery) -> None:
-        self.fail(JMSError(f"{self._label}: the broker's consumer timeout has passed", scope="link"))
+        text = f"{self._label}: the broker's consumer timeout has passed; increase rabbitmq_consumer_timeout"
+        self.fail(JMSError(text, scope="link"))
 
     def on_detached(self, error: AmqpError | None) -> None:
         super().on_detached(error)
@@ -134,7 +135,11 @@ def open_scan(connection: ClientConnection, queues: QueueManager, queue: Queue) 
     session, source = connection.connection_session, Source(address=queue_address(name), outcomes=links.OUTCOMES)
     with links.convert_attach_errors(f"to {queue}"):
         link = session.begin().receiver(
-            connection.unique_name("scan"), source=source, target=Target(), snd_settle_mode=links.UNSETTLED
+            connection.unique_name("scan"),
+            source=source,
+            target=Target(),
+            snd_settle_mode=links.UNSETTLED,
+            properties=connection.vendor.receiver_properties(connection.options) or None,
         )
     scan = ScanLink(session, link, f"cannot read {queue}")
     yield from scan.wait_attached()
