@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from tests.support.rabbitmq_4_3 import mark_after_crash, scripted_4_3
-from tests.support.scenarios.rabbitmq_count_scenarios import ClassicQueueScenarios
+from tests.support.scenarios.rabbitmq_count_scenarios import ClassicQueueScenarios, ExhaustedLetterScenarios
 
 pytestmark = pytest.mark.safety
 
@@ -30,3 +30,9 @@ class TestClassicQueue(ClassicQueueScenarios):
     @pytest.fixture
     def crash_broker(self, broker):
         return partial(mark_after_crash, broker)
+
+
+class TestExhaustedLetters(ExhaustedLetterScenarios):
+    @pytest.fixture
+    def copies(self):
+        return True
