@@ -185,6 +185,25 @@ async def recover(case, mode=CLIENT):
     await case.close_consumers(consumer)
 
 
+@program(recovering={"recovers": True})
+async def leave_to_next_session(case, recovers=False):
+    """A consumer and its session close with an unacknowledged message, so on Artemis a detach needs another."""
+    await case.seed(1)
+    session = await case.session(CLIENT)
+    consumer = await call(session.create_consumer(case.source))
+    case.note(await case.receive(consumer))
+    with suppress(jmsish.OperationTimeoutError):
+        await call(consumer.close())
+        if recovers:
+            await call(session.recover())
+    with suppress(jmsish.OperationTimeoutError):
+        await call(session.close())
+    successor = await call((await case.session(CLIENT)).create_consumer(case.source))
+    while not case.ledger.is_done():
+        await case.acknowledge(await case.receive(successor))
+    await case.close_consumers(successor)
+
+
 async def _fail_once(case, message):
     key = case.note(message)
     if key == "m1" and case.ledger.deliveries[key] == 1:
