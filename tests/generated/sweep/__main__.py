@@ -18,7 +18,16 @@ from contextlib import ExitStack
 from fnmatch import fnmatch
 from pathlib import Path
 
-from tests.generated.sweep.campaign import EMULATED, MODES, RealBroker, Site, describe_problems, sweep, sweep_endings
+from tests.generated.sweep.campaign import (
+    EMULATED,
+    MODES,
+    SCRIPTED,
+    RealBroker,
+    Site,
+    describe_problems,
+    sweep,
+    sweep_endings,
+)
 from tests.generated.sweep.early_programs import EARLY_PROGRAMS
 from tests.generated.sweep.endings import ENDINGS, Ending
 from tests.generated.sweep.faults import KINDS, Fault
@@ -36,7 +45,7 @@ def parse_fault(text):
 def parse_arguments():
     terms = "\n".join(f"{name:9}{meaning}" for name, meaning in (MODES | KINDS | ENDINGS).items())
     parser = argparse.ArgumentParser(description=__doc__, epilog=terms, formatter_class=argparse.RawTextHelpFormatter)
-    brokers = ("bundled", *EMULATED)
+    brokers = ("bundled", *EMULATED, SCRIPTED)
     parser.add_argument("--only", nargs="+", default=["*"], help="patterns for the names of programs")
     parser.add_argument("--modes", nargs="+", choices=MODES)
     parser.add_argument("--brokers", nargs="+", choices=brokers, default=brokers, help="what the bundled one emulates")

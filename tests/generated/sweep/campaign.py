@@ -8,7 +8,7 @@ import random
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -19,9 +19,10 @@ from tests.generated.sweep.case import Case, PlannedError
 from tests.generated.sweep.early_programs import EARLY_PROGRAMS
 from tests.generated.sweep.endings import ASYNC_ENDINGS, THREADED_ENDINGS, EarlyEndCase, Ending
 from tests.generated.sweep.faults import DOWN, HOST, KINDS, UP, Fault, Proxy
-from tests.generated.sweep.programs import ONLY_BUNDLED, ONLY_THREADED, PROGRAMS
+from tests.generated.sweep.programs import ONLY_BUNDLED, ONLY_RABBITMQ, ONLY_THREADED, PROGRAMS
 from tests.generated.sweep.simulation import SimulatedBroker, simulate
 from tests.support.jms.blocking import inline
+from tests.support.rabbitmq_4_3 import scripted_4_3
 
 MODES = {
     "batched": "simulated; the frames in flight arrive together",
@@ -30,6 +31,8 @@ MODES = {
     "asyncio": "the asyncio API on sockets",
 }
 EMULATED = ("artemis", "activemq", "broker-j", "rabbitmq")
+SCRIPTED = "rabbitmq-4.3"
+"""The emulation of RabbitMQ, with the script for that release."""
 
 _QUEUES = {"plain.0": {}, "plain.1": {}, "plain.2": {}, "full.2": {"max_messages": 1, "overflow": "reject"}}
 _MAX_WAITS = 15  # A browser can follow a live sender for longer.
@@ -100,8 +103,9 @@ class Site:
         return self._run(_Run(EARLY_PROGRAMS[name], (), partial(EarlyEndCase, self, ending=ending), gets_signals=True))
 
     def _run(self, run):
-        settings = {"config": {"queues": _QUEUES}, "profile": None if self.broker == "bundled" else self.broker}
-        with _logged_exceptions() as logged:
+        profile = {"bundled": None, SCRIPTED: "rabbitmq"}.get(self.broker, self.broker)
+        settings = {"config": {"queues": _QUEUES}, "profile": profile}
+        with _logged_exceptions() as logged, scripted_4_3() if self.broker == SCRIPTED else nullcontext():
             if self.is_simulated:
                 case = simulate(self._run_simulated(run, settings), splits=self.mode == "split")
             elif self.real is not None:
@@ -194,6 +198,8 @@ def sweep(site, name, *, kinds=None, every=1, second_faults=2, seed=0):
     Each cut is then combined with `second_faults` random faults on the next connection.
     """
     if name in ONLY_BUNDLED and site.broker != "bundled":
+        return
+    if name in ONLY_RABBITMQ and not site.broker.startswith("rabbitmq"):
         return
     if name in ONLY_THREADED and not site.is_threaded:
         return

@@ -17,6 +17,7 @@ from tests.generated.sweep.ledger import CONFIRMED, REFUSED, UNKNOWN, Ledger, ou
 from tests.support.jms.blocking import inline
 
 LARGE = bytes(range(256)) * 800
+_DELIVERY_LIMIT = 4
 
 _log = logging.getLogger("sweep")
 
@@ -129,6 +130,31 @@ class Case:
                 key = f"m{len(self.ledger.seeded)}"
                 await call(producer.send(body, type=key))
                 self.ledger.seeded.append(key)
+
+    async def seed_letters(self, kinds):
+        """Replace the source with a RabbitMQ queue that has a delivery limit, and passes to the target what it drops.
+
+        It gets an ordinary message for each "o" in `kinds`, and for each "X" a letter that has exhausted that limit.
+        """
+
+        async def declare(name, dead_letters):
+            route = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead_letters.name}
+            await call(template.declare_queue(name, arguments={"x-delivery-limit": _DELIVERY_LIMIT, **route}))
+            return jmsish.Queue(name)
+
+        url = f"amqp://{HOST}:{self.proxy.broker_port}"
+        async with entered(self._api.JMSTemplate(url, **self._broker.options)) as template:
+            self.source = await declare(f"{self.source.name}.letters", self.target)
+            work = await declare(f"{self.source.name}.work", self.source)
+            for count, kind in enumerate(kinds, 1):
+                await self.seed(1, destination=work if kind == "X" else self.source)
+                for _ in range(_DELIVERY_LIMIT + 1) if kind == "X" else ():
+                    session = await call(self._direct_connection.create_session(False, AcknowledgeMode.CLIENT))
+                    async with entered(session):
+                        assert await call((await call(session.create_consumer(work))).receive(self.timeout))
+                async for _ in self.attempts("a dead letter did not arrive"):
+                    if (await call(template.queue_info(self.source))).available == count:
+                        break
 
     async def start_responder(self):
         """Return a queue whose requests are answered with their own body."""

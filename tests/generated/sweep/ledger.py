@@ -59,6 +59,8 @@ class Ledger:
             yield "a transaction was applied in part"
         if self.callbacks != self.expected_callbacks:
             yield "the completion callbacks did not run once each, in order"
+        if len(set(left)) < len(left):
+            yield "a message is in its source twice"
         places = Counter(map(_origin, left + arrived))
         for key in self.seeded:
             if self.is_moving and places[key] != 1:

@@ -294,6 +294,26 @@ async def poll_beside_former_listener(case):
     case.expect(message is not None or case.proxy.fired, "a poll missed a waiting message")
 
 
+@program(prefetched={"acknowledged": 8}, recovering={"recovers": True})
+async def return_letters(case, acknowledged=0, recovers=False):
+    """Exhausted dead letters go back. RabbitMQ 4.3 drops one that is held at a fault, but the client must lose none."""
+    await case.seed_letters("o" * acknowledged + ("X" if recovers else "XoX"))
+    session = await case.session(CLIENT)
+    consumer = await call(session.create_consumer(case.source))
+    while len(case.ledger.handled) < acknowledged:
+        await case.acknowledge(await case.receive(consumer))
+    for _ in range(0 if acknowledged else 3):
+        await call(consumer.receive_no_wait())
+    if recovers:
+        await call(session.recover())
+    else:
+        await case.sleep(0.05)  # The prefetched messages arrive.
+        await call(consumer.close())
+    await call(session.close())
+    if not case.proxy.fired:
+        case.ledger.sends = dict.fromkeys(case.ledger.seeded, REFUSED)  # Nothing may be in the target.
+
+
 # Sending
 
 
@@ -458,5 +478,6 @@ async def move_command(case, breaks_source=False, failover=False):
 
 
 ONLY_THREADED = {name for name in PROGRAMS if name.startswith("move_command")}
+ONLY_RABBITMQ = {name for name in PROGRAMS if name.startswith("return_letters")}
 ONLY_BUNDLED = {"outlive_requester", "poll_beside_former_listener"}
 """Other brokers may keep a deleted queue's producer attached, or handle a poll before the send that precedes it."""

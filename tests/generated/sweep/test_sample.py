@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.generated.sweep.campaign import EMULATED, Site, describe_problems, sweep, sweep_endings
+from tests.generated.sweep.campaign import EMULATED, SCRIPTED, Site, describe_problems, sweep, sweep_endings
 from tests.generated.sweep.early_programs import EARLY_PROGRAMS
 from tests.generated.sweep.faults import Fault
-from tests.generated.sweep.programs import PROGRAMS
+from tests.generated.sweep.programs import ONLY_RABBITMQ, PROGRAMS
 
 
 def check_sample(site, name, every):
@@ -30,6 +30,12 @@ def test_simulated_faults(name):
 def test_simulated_faults_on_emulations(name):
     for broker in EMULATED:
         check_sample(Site("split", broker), name, every=120)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", sorted(ONLY_RABBITMQ))
+def test_simulated_faults_during_the_copy_of_a_dead_letter(name):
+    check_sample(Site("split", SCRIPTED), name, every=20)
 
 
 @pytest.mark.slow
