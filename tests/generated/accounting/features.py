@@ -53,6 +53,7 @@ FEATURES = {
         "purge",
         "refused_commits",
         "refused_sends",
+        "exhausted_letters",
     ),
     "held_claim": (False, True),
     "cancelled_call": (False, True),

@@ -1,6 +1,7 @@
 """Incidents that need a backlog or a worker of their own. Each runs on a system's broker, with its API and flow."""
 
 import logging
+import math
 import threading
 import time
 from collections import Counter
@@ -13,7 +14,9 @@ import pytest
 import jmsish
 from tests.support.app import TIMEOUT, hold_gil, run_until, take_bodies, wait_for
 from tests.support.presettled import send_presettled
+from tests.support.rabbitmq_4_3 import scripted_4_3
 from tests.support.scenarios.blame_scenarios import Site
+from tests.support.scenarios.rabbitmq_count_scenarios import exhaust, route_to
 from tests.support.worker_time import WorkerTime
 
 
@@ -101,6 +104,40 @@ class Incident(Site):
         is_working = True
         outputs = self._account(worker)
         assert outputs == self._bodies, f"the group was reordered: {' '.join(outputs)}"
+
+    def exhausted_letters(self, is_rabbitmq=False):
+        """Clean stops keep the dead letters that RabbitMQ 4.3 would delete at a return. Elsewhere, its script runs."""
+        if not is_rabbitmq:
+            with scripted_4_3(), jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
+                queues = [broker.declare_queue(name).name for name in ("in", "out", "dead")]
+                with Incident(broker.listen().url, queues, self._api, self._flow, {}, is_real=False) as incident:
+                    return incident.exhausted_letters(is_rabbitmq=True)
+        allowed = 0
+
+        def act(body):
+            if len(self._finished) >= allowed:
+                raise jmsish.DependencyDown
+
+        work, self.source = f"{self.source}.work", f"{self.source}.letters"
+        letters = [f"letter {number}" for number in range(12)]
+        with jmsish.JMSTemplate(self.url) as jms:
+            jms.declare_queue(self.source, arguments={"x-delivery-limit": 20})
+            jms.declare_queue(work, arguments={"x-delivery-limit": 20, **route_to(self.source)})
+            for body in letters:
+                jms.send(work, body)
+        self._fill(30)  # these let the read-ahead grow, so that it reaches the letters
+        exhaust(self.url, work, self.source, len(letters), limit=20)
+        self._bodies += letters
+        worker = self._create_worker(act, max_deliveries=100)
+        for progress in (28, 4, 0, 3):
+            allowed += progress
+            with worker:
+                self._bodies.append(f"live {len(self._bodies)}")
+                self.send(self._bodies[-1])
+                wait_for(lambda: worker.health.paused)
+        allowed = math.inf
+        outputs = self._account(worker)
+        assert len(outputs) == len(self._bodies), f"outputs were duplicated: {outputs}"
 
     def starvation(self):
         """A handler that stops the heartbeats costs only its own message."""

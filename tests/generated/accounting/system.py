@@ -271,7 +271,8 @@ class System:
         url = (self._server or self._broker.listen()).url + "?jms.declare=true" * self._declares
         # A stop during a pause returns the group's messages, and a policy that no client can see may limit that.
         is_rabbitmq = self._server is not None and self._server.name == "rabbitmq"
-        arguments = {"pauses": 2} if is_rabbitmq and self.features.incident == "deployments" else {}
+        on_rabbitmq = {"deployments": {"pauses": 2}, "exhausted_letters": {"is_rabbitmq": True}}
+        arguments = on_rabbitmq.get(self.features.incident, {}) if is_rabbitmq else {}
         queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
         with Incident(url, queues, self.api, self.flow, self._options, is_real=self._server is not None) as incident:
             getattr(incident, self.features.incident)(**arguments)
