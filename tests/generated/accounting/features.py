@@ -53,13 +53,13 @@ FEATURES = {
         "purge",
         "refused_commits",
         "refused_sends",
-        "exhausted_letters",
     ),
     "held_claim": (False, True),
     "cancelled_call": (False, True),
     "back_pressure": (None, "slow_stop", "paused_message", "freeze"),
     "full_output": (False, True),
     "liveness": (False, True),
+    "exhausted_letters": (False, True),
 }
 
 _NOT_FOR_LISTS = {

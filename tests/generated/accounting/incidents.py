@@ -14,7 +14,6 @@ import pytest
 import jmsish
 from tests.support.app import TIMEOUT, hold_gil, run_until, take_bodies, wait_for
 from tests.support.presettled import send_presettled
-from tests.support.rabbitmq_4_3 import scripted_4_3
 from tests.support.scenarios.blame_scenarios import Site
 from tests.support.scenarios.rabbitmq_count_scenarios import exhaust, route_to
 from tests.support.worker_time import WorkerTime
@@ -105,20 +104,15 @@ class Incident(Site):
         outputs = self._account(worker)
         assert outputs == self._bodies, f"the group was reordered: {' '.join(outputs)}"
 
-    def exhausted_letters(self, is_rabbitmq=False):
-        """Clean stops keep the dead letters that RabbitMQ 4.3 would delete at a return. Elsewhere, its script runs."""
-        if not is_rabbitmq:
-            with scripted_4_3(), jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
-                queues = [broker.declare_queue(name).name for name in ("in", "out", "dead")]
-                with Incident(broker.listen().url, queues, self._api, self._flow, {}, is_real=False) as incident:
-                    return incident.exhausted_letters(is_rabbitmq=True)
+    def exhausted_letters(self):
+        """Clean stops keep the dead letters that RabbitMQ 4.3 would delete at a return. This declares the source."""
         allowed = 0
 
         def act(body):
             if len(self._finished) >= allowed:
                 raise jmsish.DependencyDown
 
-        work, self.source = f"{self.source}.work", f"{self.source}.letters"
+        work = f"{self.source}.work"
         letters = [f"letter {number}" for number in range(12)]
         with jmsish.JMSTemplate(self.url) as jms:
             jms.declare_queue(self.source, arguments={"x-delivery-limit": 20})

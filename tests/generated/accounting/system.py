@@ -24,6 +24,7 @@ from tests.generated.accounting.ledger import GROUPS, ORDERS, Item, Ledger
 from tests.generated.accounting.liveness import FAULTS, MODES, URLS, Liveness
 from tests.generated.accounting.service import MAX_FAULTS, Service
 from tests.support.app import TIMEOUT, blocking_api, wait_for
+from tests.support.rabbitmq_4_3 import scripted_4_3
 from tests.support.relay import Relay
 
 PROFILES = {"jmsish": "jmsish", "artemis": "artemis", "no-transactions": "solace", "rabbitmq": "rabbitmq"}
@@ -252,6 +253,8 @@ class System:
             self._run_incident()
         if self.features.full_output:
             self._run_full_output()
+        if self.features.exhausted_letters:
+            self._run_exhausted_letters()
         if self.features.liveness:
             self._run_liveness(patience)
         if self.features.held_claim:
@@ -271,11 +274,24 @@ class System:
         url = (self._server or self._broker.listen()).url + "?jms.declare=true" * self._declares
         # A stop during a pause returns the group's messages, and a policy that no client can see may limit that.
         is_rabbitmq = self._server is not None and self._server.name == "rabbitmq"
-        on_rabbitmq = {"deployments": {"pauses": 2}, "exhausted_letters": {"is_rabbitmq": True}}
-        arguments = on_rabbitmq.get(self.features.incident, {}) if is_rabbitmq else {}
+        arguments = {"pauses": 2} if is_rabbitmq and self.features.incident == "deployments" else {}
         queues = [self.declare(f"incident.{purpose}") for purpose in ("in", "out", "dead")]
         with Incident(url, queues, self.api, self.flow, self._options, is_real=self._server is not None) as incident:
             getattr(incident, self.features.incident)(**arguments)
+
+    def _run_exhausted_letters(self):
+        """Use the system's broker if it is a real RabbitMQ, and otherwise the script for 4.3."""
+        is_real = self._server is not None and self._server.name == "rabbitmq"
+        with ExitStack() as stack:
+            broker = self._server
+            if not is_real:
+                stack.enter_context(scripted_4_3())
+                broker = stack.enter_context(jmsish.EmbeddedBroker(profile="rabbitmq"))
+            queues = [f"{self.prefix}letters.{purpose}" for purpose in ("in", "out", "dead")]
+            for name in queues[1:]:
+                broker.declare_queue(name)
+            url = (broker if is_real else broker.listen()).url
+            stack.enter_context(Incident(url, queues, self.api, self.flow, {}, is_real)).exhausted_letters()
 
     def _run_full_output(self):
         broker = self._server or self._broker

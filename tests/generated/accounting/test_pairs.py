@@ -21,6 +21,9 @@ TESTED = [each if each in HELD else Features(**vars(each) | {"held_claim": False
 # So do cancelled calls.
 CANCELLED = list({(each.database, each.api): each for each in TESTED if each.cancelled_call}.values())
 TESTED = [each if each in CANCELLED else Features(**vars(each) | {"cancelled_call": False}) for each in TESTED]
+# Exhausted letters run once with lists, and once without.
+LETTERS = list({bool(each.list_size): each for each in TESTED if each.exhausted_letters}.values())
+TESTED = [each if each in LETTERS else Features(**vars(each) | {"exhausted_letters": False}) for each in TESTED]
 # These two have tests of their own, which need no system around them.
 TESTED = [Features(**vars(each) | {"full_output": False, "liveness": False}) for each in TESTED]
 # Back pressure and long jobs are hardest on a shared commit, which no pair of features selects. A freeze is too long.
@@ -42,7 +45,9 @@ TESTED += [
 ]
 # A refused send is overtaken only in a batch of prefetched messages.
 TESTED.append(Features(**PLAIN | {"incident": "refused_sends", "batch_size": 5}))
-QUICK = [each for each in TESTED if not (each.storm or each.incident)][:1]  # the others are marked as slow
+QUICK = [each for each in TESTED if not (each.storm or each.incident or each.exhausted_letters)][
+    :1
+]  # the others are marked as slow
 
 
 @pytest.fixture(scope="module")
