@@ -76,7 +76,7 @@ def test_close_raises_if_the_end_of_another_queue_has_dropped_its_acknowledgemen
     session = connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL)
     assert session.create_consumer(doomed, prefetch=0).receive(TIMEOUT)
     messages = receive_all(session, queue)
-    server.end_at_next_call(doomed)
+    server.end_at_next_request(doomed)
     with server.pause_leader(queue.name):
         for message in interleave(messages):
             message.acknowledge()

@@ -191,8 +191,8 @@ class RabbitMQ(_Node):
         finally:
             self.control("eval", f"sys:resume('%2F_{queue}').")
 
-    def end_at_next_call(self, queue: str) -> None:
-        """Have a classic queue's process end while a session waits for it, as it does when the queue is deleted."""
+    def end_at_next_request(self, queue: str, reason: str = "normal") -> None:
+        """Have a classic queue's process end while a session waits for it. A deleted queue's reason is `normal`."""
         self.control(
             "eval",
             f"""{{ok, Queue}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)),
@@ -200,8 +200,9 @@ class RabbitMQ(_Node):
             sys:suspend(Process),
             spawn(fun Watch() ->
                 {{messages, Waiting}} = process_info(Process, messages),
-                case lists:keymember('$gen_call', 1, Waiting) of
-                    true -> sys:terminate(Process, normal);
+                case [Send || {{'$gen_cast', Send = {{deliver, _, _}}}} <- Waiting] =/= []
+                    orelse lists:keymember('$gen_call', 1, Waiting) of
+                    true -> sys:terminate(Process, {reason});
                     false -> timer:sleep(10), Watch()
                 end
             end).""",

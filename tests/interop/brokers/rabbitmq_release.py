@@ -21,6 +21,11 @@ TAKES_VERSION_1_ADDRESSES = not _IS_4_3
 PURGES_HELD_LETTERS = _IS_4_3
 """Whether a purge removes the at-least-once dead letters that have not reached a target yet."""
 FULL_QUEUE_CONDITION = "amqp:resource-limit-exceeded" if _IS_4_3 else None
+HAS_DELAYED_RETRY = _IS_4_3
+CHECKS_ALTERNATES = _VERSION >= (4, 3, 5)
+"""Whether declaring an exchange with an alternate needs the permissions to bind the two."""
+HIDES_QUEUES = _VERSION >= (4, 3, 1) or (4, 2, 7) <= _VERSION < (4, 3)
+"""Whether looking up a queue needs some permission on it."""
 HIDES_BINDINGS = _VERSION >= (4, 3, 3) or (4, 2, 9) <= _VERSION < (4, 3)
 """Whether looking up a binding needs the permissions to create it."""
 
