@@ -18,6 +18,7 @@ import jmsish
 import jmsish.aio
 from jmsish.contrib.sqlalchemy import Outbox
 from tests.support.app import TIMEOUT, wait_for
+from tests.support.outbox.projects import InboxRecord
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 
 
@@ -169,6 +170,57 @@ def test_plain_handler_that_outlasts_two_cancelled_calls_keeps_its_sends(project
     publish(broker, "orders", "a")
     asyncio.run(serve())
     assert (project.effects, project.waiting) == (["attempt 2"], 1)
+
+
+@pytest.mark.safety
+def test_call_after_a_cancelled_one_commits_in_the_same_attempt(project, broker):
+    has_sent, is_cancelled = threading.Event(), threading.Event()
+
+    async def cancel_and_call_again(context, call_next):
+        call = asyncio.ensure_future(call_next())
+        await asyncio.to_thread(has_sent.wait, TIMEOUT)
+        call.cancel()
+        await asyncio.wait([call])
+        is_cancelled.set()
+        return await call_next()
+
+    async def serve():
+        worker = jmsish.aio.Worker(broker.url)
+
+        @worker.listener("orders", middleware=[cancel_and_call_again, project.inbox], max_attempts=1)
+        def bill(message, context):
+            context.state["db"].add(Effect(name="a"))
+            context.send("invoices", "a")
+            has_sent.set()
+            assert is_cancelled.wait(TIMEOUT)
+
+        async with worker:
+            await asyncio.to_thread(wait_for, lambda: worker.health.processed + worker.health.dead_lettered)
+
+    publish(broker, "orders", "a")
+    asyncio.run(serve())
+    assert (project.effects, project.waiting) == (["a"], 1)
+
+
+@pytest.mark.safety
+def test_retry_by_middleware_does_not_see_the_objects_as_the_failed_call_left_them(project, broker):
+    project.sql("INSERT INTO jmsish_inbox VALUES ('stock', 100)")
+    loaded = []  # keeps the object in the session
+
+    def call_twice(context, call_next):
+        with suppress(KeyError):
+            call_next()
+        return call_next()
+
+    def sell(db, attempt):
+        loaded.append(stock := db.get(InboxRecord, "stock"))
+        stock.expires_at -= 1
+        db.commit()
+        if len(loaded) == 1:
+            raise KeyError
+
+    handle_one(broker, project.inbox, sell, middleware=[call_twice])
+    assert project.sql("SELECT expires_at FROM jmsish_inbox WHERE key = 'stock'") == [99]
 
 
 def add_and_fail_once(db, attempt):

@@ -37,6 +37,8 @@ class TestQuickly:
     test_commit_that_does_nothing = SessionScenarios.test_message_fails_if_the_sessions_commit_does_not_commit
     test_swallowed_commit_error = SessionScenarios.test_message_is_retried_if_the_sessions_commit_swallows_an_error
     test_kinds_of_hook = SessionScenarios.test_each_kind_of_commit_hook_sends_once
+    create_translated, count = SessionScenarios.create_translated, SessionScenarios.count
+    test_query_during_a_flush = SessionScenarios.test_each_bind_keeps_its_schema_map_in_the_inboxs_transaction
     test_two_endings = SessionScenarios.test_each_end_of_the_session_decides_only_about_its_own_changes
     test_close_under_a_retry = SessionScenarios.test_close_ignores_the_error_that_middleware_is_retrying
 
@@ -83,6 +85,7 @@ class TestAsyncioQuickly:
     test_nested_savepoints = TestAsyncio.test_sends_in_nested_savepoints_of_the_connection_keep_their_order
     test_new_objects = TestAsyncio.test_sends_keep_their_order_when_new_objects_leave_the_session
     test_repeat = InboxScenarios.test_repeat_is_skipped
+    test_time_limit = TestAsyncio.test_time_limit_applies_again_to_middleware_that_outlasts_a_failed_call
     test_send_from_a_hook = InboxScenarios.test_sends_from_commit_hooks_survive_a_lost_connection
     test_hook_and_silent_database = TestAsyncio.test_worker_makes_the_send_of_a_hook_if_the_database_falls_silent
     test_caught_failure = ListScenarios.test_inner_middleware_that_retries_undoes_the_failed_call

@@ -12,6 +12,7 @@ import sqlalchemy
 import jmsish
 from jmsish.contrib import claim
 from jmsish.contrib.inbox import inbox_key
+from jmsish.contrib.table_access import TableAccess
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, take, wait_for
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
@@ -299,6 +300,7 @@ class ListScenarios:
             seen.append([each.body for each in context.messages])
             with suppress(ZeroDivisionError):
                 call_next()
+            seen.append([each.body for each in context.messages])  # the failed call has skipped nothing
             call_next()
             return call_next()
 
@@ -309,8 +311,39 @@ class ListScenarios:
 
         insert_row(project, key_of("a"))
         health, calls = store(project, broker, "ab", once(lambda _: 1 / 0), middleware=[retry, project.inbox, inner])
-        assert (spell(seen), calls, health.skipped, project.effects) == ("ab b b", "b b", 1, ["b"])
+        assert (spell(seen), calls, health.skipped, project.effects) == ("ab b ab b", "b b", 1, ["b"])
         assert key_of("b") in read_keys(project)
+
+    @pytest.mark.parametrize("names", ["a", "ab"])
+    def test_record_that_another_worker_commits_after_a_rollback_is_no_early_commit(
+        self, project, broker, monkeypatch, names
+    ):
+        withdraw = TableAccess.withdraw
+
+        def let_the_other_worker_finish(access):
+            insert_row(project, min(map(key_of, names)))
+            monkeypatch.setattr(TableAccess, "withdraw", withdraw)
+            return withdraw(access)
+
+        monkeypatch.setattr(TableAccess, "withdraw", let_the_other_worker_finish)
+        health, _ = store(project, broker, names, once(lambda _: 1 / 0), max_attempts=2)
+        assert (health.dead_lettered, health.skipped) == (0, 1)
+
+    def test_replay_keeps_the_record_that_another_replay_has_just_committed(self, project, broker, monkeypatch):
+        read_expiry = claim.read_expiry
+
+        def let_the_other_replay_finish(*arguments):
+            found = read_expiry(*arguments)
+            project.sql(f"UPDATE jmsish_inbox SET expires_at = {FAR_FUTURE}")
+            return found
+
+        insert_row(project, key_of("a"), expires_at=2**62)
+        assert store(project, broker, "a")[0].dead_lettered == 1
+        publish(broker, "orders", *take(broker.url, "orders.dead"))
+        monkeypatch.setattr(claim, "read_expiry", let_the_other_replay_finish)
+        worker, calls = create_store(project, broker.url)
+        assert run_until(worker, 1).skipped == 1
+        assert calls == []
 
     def test_inner_middleware_that_retries_undoes_the_failed_call(self, project, broker):
         @takes_lists

@@ -158,8 +158,9 @@ class SessionScenarios:
             def commit(self):
                 super().commit()
                 if hook == "subclass":
-                    self.execute(text("SELECT 1"))
                     self.info["send"]()
+                    super().commit()
+                    self.execute(text("SELECT 1"))
 
         def work(context):
             db = context.state["db"]
@@ -748,3 +749,20 @@ class AsyncSessionScenarios:
         assert run_until(worker, 1).failures == 0
         assert (project.waiting, broker.declare_queue("receipts").depth) == (0, 1)
         assert "cannot store a hook's sends" in caplog.text
+
+    def test_time_limit_applies_again_to_middleware_that_outlasts_a_failed_call(self, project, broker):
+        async def catch_and_hang(context, call_next):
+            with suppress(KeyError):
+                await call_next()
+            context.deadline = 0
+            await asyncio.Event().wait()
+
+        async def work(message):
+            raise KeyError
+
+        worker = project.worker(broker.url)
+        worker._target.listener("orders", middleware=[catch_and_hang, project.inbox], time_limit=0.1, max_attempts=1)(
+            work
+        )
+        publish(broker, "orders", "a")
+        assert run_until(worker, 1).dead_lettered == 1
