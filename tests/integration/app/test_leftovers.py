@@ -1,13 +1,14 @@
 """What one step of a message's handling leaves behind does not decide the next."""
 
-import threading
+from concurrent.futures import Future
 
 import pytest
 
 import jmsish
+from jmsish.sync.worker.committer import AcknowledgingCommitter
 from jmsish.sync.worker.unit import Unit
 from tests.generated.accounting.backlog import SETUPS, Backlog
-from tests.support.app import TIMEOUT, run_until, wait_for
+from tests.support.app import TIMEOUT, record_waits, run_until, wait_for
 
 pytestmark = pytest.mark.safety
 
@@ -57,26 +58,26 @@ def test_slow_call_waits_for_its_own_early_commit_and_not_for_an_earlier_one(bro
     assert seemed_finished[:2] == [False, False]
 
 
-def test_wait_that_was_given_up_does_not_abandon_the_messages_that_follow(monkeypatch):
+def test_wait_that_was_given_up_does_not_cost_a_later_message_its_backoff(monkeypatch):
     """A topic's listener keeps its consumer if the broker takes a message back, here during a blocked send."""
-    is_blocked = threading.Event()
+    unanswered, waits, start = [Future()], record_waits(monkeypatch), AcknowledgingCommitter._start
 
-    def act(body, context):
-        if body == "a" and not is_blocked.is_set():
-            context.send("small", body)
-        elif body == "b" and context.attempt == 1:
+    def leave_the_first_unanswered(committer, job, send):
+        return unanswered.pop() if unanswered else start(committer, job, send)
+
+    def fail_once(body, context):
+        if body == "b" and context.attempt == 1:
             raise KeyError
 
+    monkeypatch.setattr(AcknowledgingCommitter, "_start", leave_the_first_unanswered)
     setup = SETUPS["single"]._replace(bodies="", profile="solace")
     with Backlog(jmsish, setup, monkeypatch, has_wire=True, send_timeout=0.02) as backlog:
-        backlog.broker.declare_queue("small", max_messages=1, overflow="block")
         backlog.broker.declare_exchange("news", type="fanout")
-        backlog.send("small", "filler")
-        backlog.listen(act, "topic://news")
+        backlog.listen(fail_once, "topic://news")
         with backlog.worker as worker:
             backlog.send("topic://news", "a")
             wait_for(lambda: worker.health.paused)
-            is_blocked.set()
             backlog.wire.take_back_first_delivery()
             backlog.send("topic://news", "b")
             wait_for(lambda: "b" in backlog.read("after"))
+    assert waits

@@ -1,10 +1,11 @@
-"""A worker loses its connection during a wait, and another finishes its messages before that wait ends."""
+"""A worker loses a message during a wait, and another may finish it before that wait ends."""
 
 import pytest
 
 import jmsish
 from jmsish.sync.worker.unit import Unit
 from jmsish.testing import cut
+from tests.generated.accounting.backlog import SETUPS, Backlog
 from tests.support.app import run_until, wait_for
 
 pytestmark = pytest.mark.safety
@@ -62,3 +63,25 @@ def test_handler_is_not_called_again_for_a_message_that_has_gone(broker, during_
     with first:
         wait_for(lambda: ("first", "reopen") in applied)
     assert applied == [("second", "open"), ("second", "close"), ("first", "reopen")]
+
+
+@pytest.mark.parametrize("wait", FAILURES)
+def test_handler_is_not_called_again_for_a_delivery_that_the_broker_has_taken_back(monkeypatch, during_next_wait, wait):
+    """The consumer survives, as at RabbitMQ's consumer timeout, and any other may have the message by now."""
+    deliveries = []
+
+    def take_back(unit):
+        backlog.wire.take_back_first_delivery()
+        wait_for(lambda: not unit._receiver.held.holds(unit._jobs[0].delivery))
+
+    def fail_once(body, context):
+        deliveries.append(context._message)
+        if len(deliveries) == 1:
+            during_next_wait.append(take_back)
+            raise FAILURES[wait]()
+
+    with Backlog(jmsish, SETUPS["single"]._replace(bodies="a"), monkeypatch, has_wire=True) as backlog:
+        backlog.listen(fail_once, backoff=HOUR, max_backoff=HOUR)
+        run_until(backlog.worker, processed=1)
+    first, second = deliveries
+    assert second is not first
