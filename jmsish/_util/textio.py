@@ -14,11 +14,6 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import IO, Any
 
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
-
 MAX_FILE_BYTES = 256 << 20
 """The limit on an input that is read whole. Without one, an endless file would end only when memory runs out."""
 
@@ -55,21 +50,25 @@ def read_bytes(stream: IO[bytes], limit: int | None = None) -> bytes:
     return data.getvalue()
 
 
-def read_text(path: str | os.PathLike[str], *, legacy: bool = False) -> str:
+def read_text(path: str | os.PathLike[str]) -> str:
     """Read a whole file of settings, as `read_lines` does without an encoding."""
     with open(path, "rb") as stream:
         return decode_text(read_bytes(stream))
 
 
-def decode_text(
-    data: bytes, encoding: str | None = None, *, translate_newlines: bool = True, legacy: bool = False
-) -> str:
+def decode_text(data: bytes, encoding: str | None = None, *, translate_newlines: bool = True) -> str:
     """Decode the contents of a file. See `read_lines` for the arguments."""
     return "".join(text for _, text in _decode([data] if data else [], encoding, translate_newlines))
 
 
 def parse_toml(text: str) -> dict[str, Any]:
     """Parse TOML. Errors name common copy-and-paste mistakes, but never quote the line, which may hold a password."""
+    # Imported here, because the client loads this module too, and reads no TOML.
+    if sys.version_info >= (3, 11):
+        import tomllib
+    else:
+        import tomli as tomllib
+
     try:
         parsed: dict[str, Any] = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

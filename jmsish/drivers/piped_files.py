@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from jmsish._util.textio import read_bytes
+
 _DESCRIPTOR = re.compile(r"/dev/stdin|/(dev|proc/[^/]+)/fd/\d+")
 
 
@@ -28,16 +30,21 @@ class _Pipe:
     def read(self) -> bytes:
         with self._reading:
             if self._contents is None:
-                self._contents = Path(self._path).read_bytes()
+                self._contents = _read_to_end(self._path)
             elif sys.platform != "win32":
                 # A named pipe may have a new writer. Without one, an ordinary open would wait for ever.
                 with open(os.open(self._path, os.O_RDONLY | os.O_NONBLOCK), "rb") as stream:
                     os.set_blocking(stream.fileno(), True)
-                    self._contents = stream.read() or self._contents
+                    self._contents = read_bytes(stream) or self._contents
             return self._contents
 
 
 _pipes: dict[tuple[str, int], _Pipe] = {}
+
+
+def _read_to_end(path: str) -> bytes:
+    with open(path, "rb") as stream:
+        return read_bytes(stream)
 
 
 def is_pipe(path: str) -> bool:
@@ -48,7 +55,7 @@ def is_pipe(path: str) -> bool:
 def read_file(path: str) -> bytes:
     """Return the contents of a file, or the last contents of a pipe that has been read to its end."""
     if not is_pipe(path):
-        return Path(path).read_bytes()
+        return _read_to_end(path)
     return _pipes.setdefault((path, os.stat(path).st_ino), _Pipe(path)).read()
 
 

@@ -33,7 +33,7 @@ class UsersFile:
         self._watcher.changed()
         self._is_unreadable = False
         try:
-            users = parse_users(decode_text(read_file(self._path), legacy=False))
+            users = parse_users(decode_text(read_file(self._path)))
             mode = stat.S_IMODE(os.stat(self._path).st_mode)
         except OSError as error:
             self._is_unreadable = True

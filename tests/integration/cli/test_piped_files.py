@@ -174,3 +174,10 @@ def test_user_verify(pipe, run, run_failing):
 @pytest.mark.parametrize("verb", ["add", "passwd", "remove"])
 def test_users_in_a_pipe_cannot_be_changed(pipe, run_failing, verb):
     assert "is a pipe" in run_failing("user", verb, pipe(USERS), "alice", stdin=b"secret")[1]
+
+
+def test_oversized_pipe_is_refused(broker, pipe, run_failing, monkeypatch):
+    monkeypatch.setattr("jmsish._util.textio.MAX_FILE_BYTES", 1000)
+    url = broker.listen().url.replace("amqp:", "amqps:")
+    error = run_failing("send", url, "q", "-m", "a", "--ca", pipe("a" * 1001))[1]
+    assert "limit of 1000 bytes" in error
