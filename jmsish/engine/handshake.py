@@ -134,7 +134,7 @@ class Handshake:
         text = "the peer closed the socket in the middle of the protocol handshake"
         may_need_tls = self.client is None or (self.phase == SASL_HEADER_AWAITED and not self.client.layered)
         if may_need_tls and not self._is_server:
-            text += "; check whether the port expects TLS, or the broker has reached its connection limit"
+            text += "; the port may not be for AMQP or may expect TLS, or the broker may be at its connection limit"
         return CONNECTION_FORCED, text
 
     def _describe_init(self) -> str:

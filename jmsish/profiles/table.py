@@ -101,7 +101,8 @@ _ALL = (
         title="RabbitMQ 4",
         lacks={
             TRANSACTIONS: f"RabbitMQ has no transactions over AMQP 1.0: {_USE_INDIVIDUAL}, {_OR_RECOVER}",
-            SELECTORS: "RabbitMQ has no selectors on queues",
+            SELECTORS: "RabbitMQ has no selectors on queues: give each kind of message its own queue and routing key; "
+            "`jmsish browse` and `jmsish move` can select",
             BROWSING: "RabbitMQ cannot browse a queue: a browser would consume the messages; use `jmsish browse`",
             TOPIC_CONSUMERS: "RabbitMQ has no consumers on topics: declare a queue, bind it to the exchange amq.topic "
             f"with the topic as its key, and consume from the queue{_OR_DECLARE}",

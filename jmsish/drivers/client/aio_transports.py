@@ -14,7 +14,7 @@ from jmsish.drivers.client.aio_timeouts import wait_for
 from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, combine_layers, describe_failure, handshake_stage
 from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
-from jmsish.drivers.transports.tcp import address_text, create_client_tls, describe_connect_error
+from jmsish.drivers.transports.tcp import address_text, advise_on_handshake, create_client_tls, describe_connect_error
 from jmsish.drivers.transports.websocket import WebSocketCodec
 from jmsish.errors import ConnectionLostError
 from jmsish.options import Proxy
@@ -361,7 +361,7 @@ async def await_connect(
         cause = TimeoutError() if isinstance(error, asyncio.TimeoutError) else error
         stage = get_stage()
         reason = (
-            f"{stage}: {describe_connect_error(cause, timeout, stage='')}"
+            f"{stage}: {describe_connect_error(cause, timeout, stage='')}{advise_on_handshake(stage, cause)}"
             if stage
             else describe_connect_error(cause, timeout)
         )

@@ -125,7 +125,8 @@ def connect_tcp(
             raise
         _check_connect_error(cause)
         stage = f"the proxy {first_hop}" if layer is None else handshake_stage(layer)
-        raise ConnectionLostError(f"cannot connect to {peer}: {stage}: {_describe_error(cause, timeout)}") from cause
+        reason = f"{stage}: {_describe_error(cause, timeout)}{advise_on_handshake(stage, cause)}"
+        raise ConnectionLostError(f"cannot connect to {peer}: {reason}") from cause
     except BaseException:
         transport.close()
         raise
@@ -210,6 +211,12 @@ def describe_connect_error(error: BaseException, timeout: float | None = None, s
         hint = "; raise the limit with ulimit -n" if error.errno == errno.EMFILE else ""
         return f"{os.strerror(error.errno)}{stage}{hint}"
     return f"{_describe_error(error, timeout)}{stage}"
+
+
+def advise_on_handshake(stage: str, error: BaseException) -> str:
+    """Return advice to append to the error of a handshake. A plain port of Artemis never answers one for TLS."""
+    is_unanswered = stage == "TLS" and isinstance(error, TimeoutError)
+    return "; if the port has no TLS, use amqp:// or the broker's TLS port" if is_unanswered else ""
 
 
 def _describe_error(error: BaseException, timeout: float | None = None) -> str:

@@ -38,7 +38,7 @@ from tests.support.jms.steps import connect_timeout_error, result_or_error, send
         ("amqps", servers.http, "TLS: the peer speaks HTTP without TLS"),
         ("amqps", servers.ssh, "TLS: the peer does not speak TLS"),
         ("amqps", servers.closing, "TLS: "),
-        ("amqps", servers.silent, "TLS: no answer within {} s"),
+        ("amqps", servers.silent, "TLS: no answer within {} s; if the port has no TLS, use amqp://"),
         ("amqpws", servers.amqp_091, "WebSocket: the peer speaks AMQP without WebSocket"),
         ("amqpws", servers.ssh, "WebSocket: the handshake failed: the peer does not speak HTTP"),
         ("amqpws", servers.http, "WebSocket: the server answered HTTP 400 Bad Request"),

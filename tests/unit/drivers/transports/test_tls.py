@@ -174,7 +174,7 @@ def test_tls_to_a_plain_port(tcp: ToyServer) -> None:
 
 def test_handshake_timeout(silent: socket.socket) -> None:
     port = silent.getsockname()[1]
-    expected = rf"^cannot connect to 127\.0\.0\.1:{port}: TLS: no answer within 0\.5 s$"
+    expected = rf"^cannot connect to 127\.0\.0\.1:{port}: TLS: no answer within 0\.5 s; if the port has no TLS"
     with pytest.raises(ConnectionLostError, match=expected):
         connect_tcp("127.0.0.1", port, timeout=0.5, ssl_context=client_context())
 
