@@ -20,7 +20,7 @@ from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
-from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, _covers, check_route
+from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, covers, check_route
 from jmsish.options import ConnectionTarget
 from jmsish.sync.connection import _connect
 
@@ -93,7 +93,7 @@ def _list_selectors(admin: ArtemisAdmin, topic: jmsish.Destination) -> Procedure
     if own not in addresses:  # An acceptor's multicastPrefix is no part of the address.
         own = topic.name
     # A wildcard's subscription shows among the bindings of an address only after the first send.
-    patterns = [each for each in addresses if ("*" in each or "#" in each) and _covers(each, own)]
+    patterns = [each for each in addresses if ("*" in each or "#" in each) and covers(each, own)]
     names: set[str] = set()
     for address in (own, *patterns):
         names.update((yield from admin.list_names(address, "getBindingNames")) or ())
