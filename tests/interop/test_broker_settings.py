@@ -233,13 +233,13 @@ class TestExpiredDeadLetter:
         (500, ["-n", "450"], 400, "maxBrowsePageSize"),
         (500, ["-n", "400"], 400, None),
         (399, [], 399, None),
-        (300, ["--selector", "n >= 200"], 100, "may have more matches"),  # the command cannot see maxPageSize
-        (200, ["--selector", "n >= 190"], 10, None),
+        (300, ["--selector", "n >= 200"], 100, None),
+        (500, ["--selector", "n >= 490"], 10, "maxBrowsePageSize"),
     ],
 )
 @not_with("defaults")
 def test_browse_says_when_classic_may_have_stopped(
-    server, queue, connection, capsys, length, arguments, shown, warning
+    server, queue, connection, capsys, caplog, length, arguments, shown, warning
 ):
     session = connection.create_session(transacted=True)
     producer = session.create_producer(queue)
@@ -249,7 +249,8 @@ def test_browse_says_when_classic_may_have_stopped(
     assert main(["browse", server.url, queue.name, *arguments]) == 0
     output, errors = capsys.readouterr()
     assert len(output.splitlines()) == shown
-    assert warning in errors if warning else errors == ""
+    assert errors == ""
+    assert [warning in text for text in caplog.messages] == [True] * bool(warning)
 
 
 @on_brokers("classic-defaults", "classic")

@@ -178,7 +178,7 @@ class TestMoveSaysWhatItHasLeft:
         assert main(["move", url, source, unique("target"), "--selector", "last"]) == 0
         output, errors = capfd.readouterr()
         assert output == ""
-        assert "matching messages remain" in errors or "may have more matches" in errors
+        assert "matching messages remain" in errors
 
     @on_brokers(*slow("artemis"))
     def test_batch_above_what_artemis_keeps_in_memory(self, server, url, fill_deep, capfd):

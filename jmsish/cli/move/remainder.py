@@ -9,7 +9,6 @@ from __future__ import annotations
 from contextlib import suppress
 
 import jmsish
-from jmsish.cli.classic_pages import describe_early_end
 from jmsish.cli.move.client import count_messages, create_browser, is_direct
 from jmsish.cli.move.source import MoveFilter
 
@@ -44,4 +43,4 @@ def _browse(connection: jmsish.Connection, move_filter: MoveFilter, selector: st
         if not all(map(move_filter.has_moved, browser)):
             kind = "messages" if selector is None else "matching messages"
             return f"{kind} remain on {source}, which the broker did not deliver to this command"
-    return describe_early_end(connection, source, selector, 0)
+    return None
