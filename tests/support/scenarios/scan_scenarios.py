@@ -4,6 +4,7 @@ Subclasses supply the fixture `url`.
 """
 
 import json
+from uuid import UUID
 
 import pytest
 
@@ -56,6 +57,16 @@ class ScanScenarios(ScanFixtures):
         (line,), _ = run("browse", dead, "--json", "-n", "1", "--selector", "jmsish_error_type = 'KeyError'")
         assert json.loads(line)["body"] == "1"
         assert take_bodies(url, dead, 4) == list("0123")
+
+    def test_uuid_property_has_its_type_again_on_another_broker(self, url, run, name):
+        properties = {"tenant": UUID(int=7)}
+        with jmsish.JMSTemplate(url, declare=True) as jms:
+            jms.send(name, "order", properties=properties)
+        (line,), _ = run("browse", name, "--json")
+        assert "x-opt-jmsish-types" not in line
+        with jmsish.EmbeddedBroker() as other:
+            run("move", name, "moved", "--selector", "tenant IS NOT NULL", "--to-url", other.listen().url)
+            assert take(other.url, "moved")[0].properties["tenant"] == UUID(int=7)
 
     def test_move_replays_what_the_selector_matches(self, url, run, name, dead):
         assert run("move", dead, "--selector", "jmsish_error_type = 'KeyError'")[0] == [f"2 to queue://{name}"]
