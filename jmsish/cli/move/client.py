@@ -14,7 +14,9 @@ from jmsish.client import expiry
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.traits import Traits
 from jmsish.client.vendors.rabbitmq import subscriptions as rabbitmq_subscriptions
+from jmsish.client.vendors.rabbitmq.deaths import may_not_survive_return
 from jmsish.client.vendors.rabbitmq.provisioner import queues_of
+from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.termini import Target
 from jmsish.destination import wire_name
 from jmsish.engine.delivery import Delivery
@@ -112,9 +114,11 @@ class HoldingConsumer:
             self._unaccepted[self._held.received.popleft()] = None
         return message
 
-    def leave_latest(self) -> None:
-        """Note that the latest message stays. The whole queue may do so, so keep none of its content."""
-        self.latest.payload = b""
+    def leave_latest(self, message: jmsish.Message) -> None:
+        """Note that the latest message stays. The whole queue may do so, so keep its content only for a copy."""
+        source, connection = message._source, self._consumer._core.session.connection
+        if not (isinstance(source, ReceivedMessage) and may_not_survive_return(connection, source)):
+            self.latest.payload = b""
         self.latest.context = None
 
     @property

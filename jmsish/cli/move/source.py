@@ -130,5 +130,5 @@ class MoveConsumer(HoldingConsumer):
         while not self._filter.signals.received and (message := self.take()) is not None:
             if self._filter.admit(message):
                 return message
-            self.leave_latest()
+            self.leave_latest(message)
         return None

@@ -7,6 +7,7 @@ import asyncio
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
@@ -245,6 +246,16 @@ class ExhaustedLetterScenarios(LetterFixtures):
         jms.declare_queue(f"{name}.to", arguments={**CLASSIC, "x-max-length": 1, "x-overflow": "reject-publish"})
         assert run_command(["move", url, name, f"{name}.to"]) == 1
         assert sorted(take_bodies(url, f"{name}.to") + take_bodies(url, name, 3)) == [*"WXYZ"]
+
+    def test_move_keeps_a_letter_that_has_come_back_during_it(self, url, jms, name, declare, add_letters, monkeypatch):
+        """Two moves with the same ID stand for a long one."""
+        monkeypatch.setattr("jmsish.cli.move.source.secrets", SimpleNamespace(token_hex=lambda size: "same"))
+        declare()
+        add_letters("X")
+        assert run_command(["move", url, name, f"{name}.work"]) == 0
+        exhaust(url, f"{name}.work", name, 1)
+        run_command(["move", url, name, f"{name}.work"])
+        assert (take_bodies(url, name), take(url, f"{name}.work", 0)) == (["X"], [])
 
     def test_replayed_copy_that_is_exhausted_again_is_kept_again(self, url, jms, name, declare, add_letters):
         declare()
