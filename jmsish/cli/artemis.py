@@ -20,7 +20,7 @@ from jmsish.client.operations import Procedure
 from jmsish.client.queue_admin import QueueAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
 from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
-from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, covers, check_route
+from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, check_route, covers
 from jmsish.options import ConnectionTarget
 from jmsish.sync.connection import _connect
 
