@@ -68,7 +68,8 @@ def test_session_can_begin_while_another_waits_for_its_queue(server, queue, engi
 
 
 @on_brokers(*slow("rabbitmq:quorum"))
-def test_close_raises_if_the_end_of_another_queue_has_dropped_its_acknowledgements(server, connection, queue):
+@pytest.mark.parametrize("closed", ["session", "connection"])
+def test_close_raises_if_the_end_of_another_queue_has_dropped_its_acknowledgements(server, connection, queue, closed):
     doomed = f"{queue.name}.doomed"
     server.declare_queue(doomed, queue_type="classic")
     fill(server.url, doomed, ["order"])
@@ -76,12 +77,14 @@ def test_close_raises_if_the_end_of_another_queue_has_dropped_its_acknowledgemen
     session = connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL)
     assert session.create_consumer(doomed, prefetch=0).receive(TIMEOUT)
     messages = receive_all(session, queue)
+    other_session = connection.create_session()
     server.end_at_next_request(doomed)
     with server.pause_leader(queue.name):
         for message in interleave(messages):
             message.acknowledge()
         with pytest.raises(jmsish.JMSError, match=f"{queue.name} can be delivered again"):
-            session.close()
+            {"connection": connection, "session": session}[closed].close()
+    assert other_session._core.failure is None
     assert len(list_remaining(server.url, queue)) > 1
 
 
