@@ -203,3 +203,16 @@ class TestWorker(Real, WorkerScenarios):
         worker.listener(name)(lambda message: None)
         with pytest.raises(jmsish.JMSSecurityError, match=f"cannot declare the queue '{name}.dead'"), worker:
             pass
+
+
+def test_durable_consumer_does_not_reopen_before_the_acknowledgement(server, queue):
+    topic = jmsish.Topic(queue.name)
+    with jmsish.connect(server.url, client_id=queue.name, declare=True) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        with session.create_durable_consumer(topic, "audit") as consumer:
+            fill(server.url, topic, ["order", "last"], declare=True)
+            message = consumer.receive(TIMEOUT)
+        with pytest.raises(jmsish.IllegalStateError, match="unacknowledged"):
+            session.create_durable_consumer(topic, "audit")
+        message.acknowledge()
+        assert drain(session.create_durable_consumer(topic, "audit"), 1) == ["last"]
