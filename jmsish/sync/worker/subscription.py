@@ -85,7 +85,7 @@ def warn_of_stranded_retries(client: Client, listener: Listener) -> None:
         if client.declares:  # retries may be in the delay queues, so even an empty queue matters
             info = client.declare(lambda declarer: declarer.queues.find(queue.name))
             is_stranded = info is not None
-        elif client.profile.name == "jmsish" and client.core.is_direct:
+        elif client.vendor.has_own_management and client.core.is_direct:
             is_stranded = _has_messages(client, queue)
     if is_stranded:
         _log.warning(
