@@ -43,6 +43,16 @@ def test_unacknowledged_message_of_a_closed_consumer_is_first_for_the_next_sessi
     assert receive_in_next_session(peer, 2) == "1* 2"
 
 
+@pytest.mark.parametrize("cancel_on_commit", ["auto", "never"])
+def test_recover_after_a_close_gives_the_successor_all_messages_in_order(cancel_on_commit):
+    peer, session, consumer = start(CLIENT, sent=2, cancel_on_commit=cancel_on_commit)
+    assert receive(peer, consumer, 1) == "2"
+    peer.run(consumer.close())
+    successor = peer.consumer(session)
+    peer.run(session.recover())
+    assert receive(peer, successor, 2) == "1* 2*"
+
+
 def test_message_that_a_close_before_the_commit_has_released_is_first_for_the_next_session():
     peer, session, consumer = start()
     peer.run(consumer.close())

@@ -45,10 +45,15 @@ def list_tied(consumer: ClientConsumer) -> list[Delivery]:
 
 def can_fetch_for_detach(consumer: ClientConsumer) -> bool:
     """Return whether a link has no message for its detach, and may fetch one."""
-    if consumer.buffer or not consumer.session.connection.vendor.closes_without_release:
+    session = consumer.session
+    if consumer.buffer or not session.connection.vendor.closes_without_release:
+        return False
+    # A successor keeps the order by itself, and would get the later messages while this link held the first.
+    readers = session.siblings.consumers_of([consumer.source_key])
+    if not session.closed and any(each is not consumer for each in readers):
         return False
     # Only a transacted session can read a special queue safely, so any other need not spare one.
-    return can_fetch_unasked(consumer) if consumer.session.transaction is None else may_read_ahead(consumer)
+    return can_fetch_unasked(consumer) if session.transaction is None else may_read_ahead(consumer)
 
 
 def fetch_for_detach(consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
