@@ -88,6 +88,23 @@ def test_new_message_does_not_overtake_what_an_earlier_session_has_left(
     assert orders == {("old", "new")}
 
 
+@pytest.mark.parametrize("prefetch", [0, 1000])
+def test_waiting_session_gets_the_unacknowledged_messages_of_a_closing_one_in_order(server, connection, prefetch):
+    orders = set()
+    with jmsish.connect(server.url) as standby:
+        for _ in range(5):
+            queue = server.create_queue()
+            send(connection, queue, "abcd")
+            with standby.create_session() as waiting:
+                with connection.create_session(acknowledge_mode=AcknowledgeMode.CLIENT) as session:
+                    consumer = session.create_consumer(queue, prefetch=prefetch)
+                    assert all(consumer.receive(TIMEOUT) for _ in range(4))
+                    successor = waiting.create_consumer(queue)
+                    waiting.create_producer(queue).close()  # The broker then has the successor's credit.
+                orders.add("".join(successor.receive(TIMEOUT).body for _ in range(4)))
+    assert orders == {"abcd"}
+
+
 class Gate(Relay):
     """Runs an action before it passes on a chosen write of the client."""
 

@@ -24,6 +24,25 @@ def test_unacknowledged_message_is_first_for_the_next_session():
     assert receive_in_next_session(peer, 2) == "1* 2"
 
 
+def test_several_unacknowledged_messages_are_first_for_the_next_session():
+    peer, session, consumer = start(CLIENT, sent=2)
+    assert receive(peer, consumer, 1) == "2"
+    peer.run(session.close())
+    assert receive_in_next_session(peer, 3) == "1* 2* 3"
+
+
+@pytest.mark.parametrize("end", [ClientSession.close, ClientSession.recover])
+def test_closed_consumer_fetches_nothing_once_a_competitor_has_the_first_returned_message(end):
+    peer, session, consumer = start(CLIENT, sent=2)
+    assert receive(peer, consumer, 1) == "2"
+    link = consumer.link
+    peer.run(consumer.close())
+    delivery_count = link.delivery_count
+    peer.requeues = lambda entry: entry.number != 1
+    peer.run(end(session))
+    assert link.delivery_count == delivery_count
+
+
 @pytest.mark.parametrize("closes_consumer", [False, True])
 def test_message_that_a_consumer_without_prefetch_has_recovered_is_first_for_the_next_session(closes_consumer):
     peer, session, consumer = start(CLIENT, prefetch=0, sent=1)

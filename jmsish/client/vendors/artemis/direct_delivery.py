@@ -16,6 +16,8 @@ from __future__ import annotations
 
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
+from jmsish.client.vendors.artemis.awaited import AwaitedMessages
+from jmsish.client.vendors.artemis.peek import peek_first
 from jmsish.client.vendors.artemis.sweep import can_fetch_unasked, may_read_ahead
 from jmsish.codec import DecodeError
 from jmsish.codec.message import GROUP_ID, GROUP_SEQUENCE, peek_properties
@@ -56,7 +58,15 @@ def can_fetch_for_detach(consumer: ClientConsumer) -> bool:
     return can_fetch_unasked(consumer) if session.transaction is None else may_read_ahead(consumer)
 
 
-def fetch_for_detach(consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
-    """Fetch a message for the detach that must follow."""
-    consumer.drain.announce_requeue()
-    yield from consumer.drain.wait(consumer.drain.start(consumer.link, credit=1), deadline)
+def fetch_for_detach(consumer: ClientConsumer, returned: AwaitedMessages, deadline: float | None) -> Procedure[None]:
+    """Fetch a message for the detach that must follow, unless another consumer has begun to take the returned ones.
+
+    That consumer would get the fetched message behind later ones. Only a browser can show it without that harm.
+    """
+    if len(returned) > 1 and consumer.subscription is None:
+        head = yield from peek_first(consumer, lambda: deadline)
+        if head is not None and not any(map(returned.is_first, head)):
+            return
+    if can_fetch_for_detach(consumer):
+        consumer.drain.announce_requeue()
+        yield from consumer.drain.wait(consumer.drain.start(consumer.link, credit=1), deadline)

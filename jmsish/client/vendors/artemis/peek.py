@@ -23,8 +23,7 @@ Deadlines = Callable[[], float | None]
 def peek_first(consumer: ClientConsumer, deadlines: Deadlines) -> Procedure[list[bytes] | None]:
     """Return a list with the first message, if any, that a new consumer like this would get. None means a failure."""
     connection, queue = consumer.session.connection, consumer.destination
-    has_ended = consumer.link is None or not consumer.session.is_active
-    if has_ended or queue in connection.unbrowsable:
+    if consumer.link is None or queue in connection.unbrowsable:
         return None
     spare = SpareLink(consumer)
     spare.browsing = consumer.subscription is None
