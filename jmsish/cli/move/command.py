@@ -6,9 +6,7 @@ import argparse
 from collections import Counter
 
 import jmsish
-from jmsish.cli.connection import (
-    add_connection_arguments,
-)
+from jmsish.cli.connection import add_connection_arguments
 from jmsish.cli.errors import UsageError
 from jmsish.cli.move.loops import DEFAULT_TIMEOUT, move_between_brokers, move_within_broker
 from jmsish.cli.output import print_error, printable
@@ -35,8 +33,8 @@ connection can leave about N messages in both queues, and the next move repeats 
 up to N - 1 later messages can overtake it, even in its group.
 
 Do not repeat a failing move in a loop. Each run returns what it has fetched but not moved: one message if the first
-is refused or malformed, and any that have expired. A quorum queue of RabbitMQ counts that toward its delivery limit,
-and by default deletes a message at its 21st return. Queues from declare=True or `jmsish create` have no limit.
+is refused or malformed, and any that have expired. Before RabbitMQ 4.3, a quorum queue counts that toward its delivery
+limit, and by default deletes a message at its 21st return. Queues from declare=True or `jmsish create` have no limit.
 
 A subscription's dead letter returns to that subscription alone: on the bundled broker and Artemis if you may use their
 management address, and on RabbitMQ if declare=True made it. Otherwise the command stops and names a queue for TO.
