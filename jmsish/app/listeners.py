@@ -82,7 +82,8 @@ class Listeners:
                 still receives one at a time, and the worker never waits for a batch to fill. A crash repeats a batch.
                 With ``"shared"``, all units of concurrency commit together, and none waits for its commit. That is
                 faster with a high concurrency, but a crash repeats up to three messages for each unit. Where the broker
-                or a concurrency of 1 rules that out, it means ``"auto"``.
+                or a concurrency of 1 rules that out, it means ``"auto"``. On Broker-J, several units always commit
+                together, to keep the order of groups.
             prefetch: The number of messages reserved for each unit of concurrency; by default, the batch size.
                 With 0, no message waits behind a slow one, but each costs an extra round trip.
             selector: A JMS message selector.
