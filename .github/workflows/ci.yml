@@ -25,7 +25,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: .ci/run quick
 
   full:
@@ -41,21 +41,10 @@ jobs:
         with:
           python-version: |
             3.10
-            3.13
+            3.15
       # The tests install RabbitMQ with micromamba.
       - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run
-
-  newest-python:
-    needs: quick
-    runs-on: ubuntu-latest
-    timeout-minutes: 20
-    steps:
-      - uses: actions/checkout@v7
-      - uses: actions/setup-python@v7
-        with:
-          python-version: "3.15"
-      - run: .ci/run python-3.15
 
   readme:
     needs: quick
@@ -69,7 +58,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: |
           if [ "$RUNNER_OS" = macOS ]; then ulimit -n 4096; fi
           .ci/run readme-demo readme-tests

@@ -22,7 +22,7 @@ def _read_rabbitmq_version(home: str) -> str:
 
 
 RHEA = "rhea@3.0.5"
-WS = "ws@8.18.0"
+WS = "ws@8.23.4"
 QPID_JMS = "2.10.0"
 ARTEMIS = os.environ.get("JMSISH_ARTEMIS") or "2.56.0"
 BROKER_J = os.environ.get("JMSISH_BROKER_J") or "9.2.1"
@@ -35,7 +35,7 @@ OTHER_RELEASES = any(
 # Maven mirrors can lack parts of the newest releases, so these parts come from earlier ones.
 ARTEMIS_DISTRIBUTION = {"2.58.0": "2.56.0"}.get(ARTEMIS, ARTEMIS)
 KAHADB = {"6.4.0": "6.3.3"}.get(CLASSIC, CLASSIC)
-SPRING = "6.2.8"
+SPRING = "7.1.0"
 GO_AMQP = "github.com/Azure/go-amqp"
 GO_AMQP_VERSION = "v1.7.0"
 
@@ -130,7 +130,7 @@ def spring(source: Path) -> str:
     artifacts = [
         f"org.springframework:spring-jms:{SPRING}",
         f"org.springframework:spring-context:{SPRING}",
-        "com.fasterxml.jackson.core:jackson-databind:2.18.4",
+        "com.fasterxml.jackson.core:jackson-databind:2.23.0",
         "org.apache.artemis:artemis-jakarta-client:2.56.0",
         f"org.apache.qpid:qpid-jms-client:{QPID_JMS}",
         NO_LOGGING,
