@@ -265,3 +265,13 @@ def test_browser_on_classic_finds_each_match_of_a_long_queue_once_and_in_order(s
     assert found == ["3", "390", *map(str, range(990, 1000))]
     # Only a queue with a policyEntry has the limit.
     assert ("maxBrowsePageSize" in caplog.text) == server.is_recommended
+
+
+@on_brokers("classic-defaults", "classic")
+@pytest.mark.parametrize("selector", ["JMSMessageID = 'ID:order-7'", "JMSMessageID LIKE 'ID:order-%'"])
+def test_browser_on_classic_finds_an_id_in_the_spelling_of_the_broker(queue, connection, selector):
+    session = connection.create_session()
+    producer = session.create_producer(queue)
+    producer.send("order", message_id="order-7")
+    producer.send("other")
+    assert [each.body for each in session.create_browser(queue, selector)] == ["order"]
