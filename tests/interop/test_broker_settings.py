@@ -275,3 +275,17 @@ def test_browser_on_classic_finds_an_id_in_the_spelling_of_the_broker(queue, con
     producer.send("order", message_id="order-7")
     producer.send("other")
     assert [each.body for each in session.create_browser(queue, selector)] == ["order"]
+
+
+@on_brokers("classic-defaults", "classic")
+@pytest.mark.parametrize("size", [2000, 3_000_000])
+def test_browser_on_classic_fails_only_at_an_oversized_message_that_matches(server, queue, connection, size):
+    producer = connection.create_session().create_producer(queue)
+    for body in ("first", "second"):
+        producer.send(body, properties={"large": False})
+        producer.send(bytes(size), properties={"large": True})
+    with jmsish.connect(server.url, max_message_size=1000) as limited:
+        session = limited.create_session()
+        assert [each.body for each in session.create_browser(queue, "large = FALSE")] == ["first", "second"]
+        with pytest.raises(jmsish.JMSError, match="max_message_size"):
+            list(session.create_browser(queue, "large = TRUE"))
