@@ -115,6 +115,21 @@ class TestSending:
 
 
 class TestReceiving:
+    @on_brokers("artemis", "classic")
+    @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
+    def test_reopened_subscription_repeats_a_body_that_was_not_read_to_its_end(self, server, queue, mode):
+        topic = jmsish.Topic(f"topic-{queue.name}")
+        body = b"".join(CHUNKS)
+        with jmsish.connect(server.url, client_id=queue.name, stream_threshold=10_000) as connection:
+            session = connection.create_session(False, mode)
+            with session.create_durable_consumer(topic, "audit") as consumer:
+                fill(server.url, topic, [body])
+                reader = consumer.receive(timeout=TIMEOUT).open()
+                reader.read(100)
+            with session.create_durable_consumer(topic, "audit") as consumer:
+                assert consumer.receive(timeout=TIMEOUT).open().read() == body
+            session.unsubscribe("audit")
+
     @real_brokers
     @pytest.mark.parametrize("prefetch", [0, 1, 1000])
     def test_credit_works_after_an_empty_drain(self, connection, queue, prefetch):
