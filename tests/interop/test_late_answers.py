@@ -108,3 +108,28 @@ def test_close_during_a_restore_is_answered(server, queue, engine, kind, transac
 
     with closing(Partition(server.port)) as partition:
         asyncio.run(run(partition))
+
+
+@on_brokers("artemis")
+@pytest.mark.parametrize("received", [1, 3])
+def test_session_close_that_has_timed_out_leaves_the_connection_usable(server, queue, received, monkeypatch):
+    """Without prefetch, the first wait of the close is that for its last fetch. The broker's fault is a race."""
+    bodies = ["a", "b", "c", "d"]
+    with closing(Partition(server.port)) as partition, jmsish.connect(partition.url, prefetch=0) as connection:
+        core = connection._core
+        for _ in range(8):
+            session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+            producer, consumer = session.create_producer(queue), session.create_consumer(queue)
+            for body in bodies:
+                producer.send(body)
+            for _ in range(received):
+                consumer.receive(TIMEOUT)
+            partition.is_healed.clear()
+            with monkeypatch.context() as patch:
+                patch.setattr(core, "close_deadline", lambda: core.now + 0.05)
+                with pytest.raises(jmsish.OperationTimeoutError):
+                    session.close()
+            partition.is_healed.set()
+            with connection.create_session() as successor:
+                consumer = successor.create_consumer(queue)
+                assert sorted(consumer.receive(TIMEOUT).body for _ in bodies) == bodies
