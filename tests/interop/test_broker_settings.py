@@ -289,3 +289,15 @@ def test_browser_on_classic_fails_only_at_an_oversized_message_that_matches(serv
         assert [each.body for each in session.create_browser(queue, "large = FALSE")] == ["first", "second"]
         with pytest.raises(jmsish.JMSError, match="max_message_size"):
             list(session.create_browser(queue, "large = TRUE"))
+
+
+@on_brokers("classic-defaults", "classic")
+def test_browser_on_classic_shows_a_message_once_although_another_session_rolls_it_back(queue, connection):
+    session = connection.create_session()
+    session.create_producer(queue).send("order", properties={"n": 1})
+    browser = iter(session.create_browser(queue, "n = 1"))
+    assert next(browser).body == "order"
+    with connection.create_session(transacted=True) as other:
+        other.create_consumer(queue).receive(TIMEOUT)
+        other.rollback()
+    assert list(browser) == []
