@@ -34,6 +34,10 @@ def test_every_tox_environment_has_one_label():
 
 
 @pytest.mark.skipif(not (ROOT / ".github").exists(), reason="needs a checkout")
-def test_workflow_covers_the_newest_advertised_python():
+def test_workflow_covers_the_oldest_and_newest_advertised_python():
     advertised = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
-    assert f".ci/run python-{advertised[-1]}" in (ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8")
+    oldest, newest = advertised[0], advertised[-1]
+    assert f"for version in {oldest} {newest}; do" in (ROOT / ".ci/run").read_text(encoding="utf-8")
+    # The full run samples only the interpreters that are installed.
+    workflow = (ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8")
+    assert re.search(rf"python-version: \|\s+{oldest}\s+{newest}\n", workflow)

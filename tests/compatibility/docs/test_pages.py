@@ -1,7 +1,7 @@
 """Check the code, commands, configuration and links on every page."""
 
+import importlib.util
 import re
-import runpy
 import shlex
 
 import pytest
@@ -18,6 +18,14 @@ APPLICATION_GUIDES = (TUTORIAL, "docs/how-to/worker.md", "docs/how-to/web-applic
 QUEUE_GUIDE = "docs/how-to/queue-operations.md"  # tests/support/scenarios runs its recipes, on five brokers
 SECURITY_GUIDE = "docs/how-to/security.md"
 RUN_ELSEWHERE = (*APPLICATION_GUIDES, TESTING_TUTORIAL, QUEUE_GUIDE, SECURITY_GUIDE)
+
+
+def import_worker(path):
+    # Unlike runpy, this gives the module a spec, without which Python 3.15 warns as it formats a traceback.
+    spec = importlib.util.spec_from_file_location("billing", path)
+    module = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module.worker
 
 
 def jmsish_commands(page):
@@ -59,7 +67,7 @@ def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
 
     def follow(text, source, dead_letters):
         (tmp_path / "billing.py").write_text(source, encoding="utf-8")
-        with runpy.run_path(str(tmp_path / "billing.py"))["worker"]:
+        with import_worker(tmp_path / "billing.py"):
             for command, output in re.findall(r"^\$ jmsish (\w+ amqp:.*)\n([^$`]*)", text, re.MULTILINE):
                 if command.startswith("browse"):
                     dead.wait_for_depth(1, timeout=60)
@@ -89,7 +97,7 @@ def test_worker_tutorial_waits_out_an_outage_and_still_dead_letters_a_bad_order(
     (tmp_path / "billing.py").write_text(billing.partition("@worker")[0] + pausing_listener, encoding="utf-8")
     (tmp_path / "outage").touch()
     with Harness() as harness:
-        harness.start(runpy.run_path("billing.py")["worker"])
+        harness.start(import_worker("billing.py"))
         harness.send("orders", json={"id": 9, "item": "lamp"})
         harness.send("orders", json={"id": 10, "item": "piano"})
         harness.advance(60, raise_errors=False)
