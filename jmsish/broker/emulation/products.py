@@ -181,7 +181,7 @@ _ALL = (
     Emulation(
         name="broker-j",
         product="Apache Qpid Broker-J Core",
-        version="9.2.1",
+        version="10.1.0",
         capabilities=(_ANONYMOUS_RELAY, _SHARED_SUBS, _SOLE_CONNECTION),
         link_capabilities=(_DELAYED_DELIVERY, _SHARED_SUBS),
         max_frame_size=32_768,
