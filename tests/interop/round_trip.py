@@ -41,25 +41,26 @@ def run_round_trip(url: str, prefix: str = "") -> RoundTrip:
     command = [*fetch.JAVA, "-cp", fetch.qpid_jms(PEERS / "MatrixPeer.java"), "MatrixPeer"]
     trip = RoundTrip()
     # A pipe would fill up, because the output is read only at the end.
-    with tempfile.TemporaryFile() as output:
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
         with jmsish.connect(url) as connection:
             session = connection.create_session()
             # Create the queues first: some brokers would not create them for the address that Java uses.
             producer = session.create_producer(session.create_queue(OUT))
             consumer = session.create_consumer(session.create_queue(BACK))
             arguments = [*command, url, prefix + OUT, prefix + BACK]
-            peer = subprocess.Popen(arguments, stdout=output, stderr=subprocess.STDOUT)
+            peer = subprocess.Popen(arguments, stdout=output, stderr=errors)
             try:
                 _send_and_receive(session, producer, consumer, trip)
                 peer.wait(60)
             finally:
                 peer.kill()
                 peer.wait()
+        errors.seek(0)
+        assert peer.returncode == 0, errors.read().decode("ascii", "replace")[-3000:]
         output.seek(0)
         text = output.read().decode("ascii", "replace")
         # Java also reports destinations with the prefix.
         lines = (text.replace(prefix, "") if prefix else text).splitlines()
-    assert peer.returncode == 0, "\n".join(lines[-20:])[-3000:]
     trip.java = {line["case"]: line for line in map(json.loads, lines)}
     return trip
 
