@@ -762,6 +762,8 @@ class Engine(Endpoint):
             return  # After our close, only the peer's close matters (Part 2, 2.4.6).
         if self.remote is None:
             raise ProtocolError(NOT_ALLOWED, f"received {name} before open")
+        if name == "flow" and channel == 0xFFFF:
+            return  # Proton-J, as in Artemis, answers a drain on the channel -1 if the session has ended meanwhile.
         raise ProtocolError(NOT_ALLOWED, f"received {name} on channel {channel}, which has no session")
 
     def _on_open(self, channel: int, fields: list[Any], encoded: bytes) -> None:

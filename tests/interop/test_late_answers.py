@@ -111,11 +111,11 @@ def test_close_during_a_restore_is_answered(server, queue, engine, kind, transac
 
 
 @on_brokers("artemis")
-@pytest.mark.parametrize("received", [1, 3])
-def test_session_close_that_has_timed_out_leaves_the_connection_usable(server, queue, received, monkeypatch):
-    """Without prefetch, the first wait of the close is that for its last fetch. The broker's fault is a race."""
+@pytest.mark.parametrize(("prefetch", "received"), [(0, 1), (0, 3), (1000, 1)])
+def test_session_close_that_has_timed_out_leaves_the_connection_usable(server, queue, prefetch, received, monkeypatch):
+    """The close times out in a drain, which without prefetch is its last fetch. The broker's fault is a race."""
     bodies = ["a", "b", "c", "d"]
-    with closing(Partition(server.port)) as partition, jmsish.connect(partition.url, prefetch=0) as connection:
+    with closing(Partition(server.port)) as partition, jmsish.connect(partition.url, prefetch=prefetch) as connection:
         core = connection._core
         for _ in range(8):
             session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
