@@ -94,6 +94,13 @@ def test_frame_on_unused_channel_closes(name: str) -> None:
     assert name in close.description and "5" in close.description
 
 
+def test_flow_that_proton_j_writes_for_an_ended_session_is_ignored() -> None:
+    peer = RawPeer().open()
+    assert peer.send("flow", 0xFFFF) == []
+    [close] = peer.send("transfer", 0xFFFF)
+    assert close.condition == "amqp:not-allowed"
+
+
 def test_unsolicited_begin_response_closes() -> None:
     peer = RawPeer().open()
     [close] = peer.send("begin", 0, remote_channel=7, next_outgoing_id=0, incoming_window=1, outgoing_window=1)
