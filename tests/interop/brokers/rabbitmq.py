@@ -192,7 +192,10 @@ class RabbitMQ(_Node):
             self.control("eval", f"sys:resume('%2F_{queue}').")
 
     def end_at_next_request(self, queue: str, reason: str = "normal") -> None:
-        """Have a classic queue's process end while a session waits for it. A deleted queue's reason is `normal`."""
+        """Have a classic queue's process end while a session waits for it. A deleted queue's reason is `normal`.
+
+        Only a send or a detach counts, because the broker's metrics collector also calls each queue every two minutes.
+        """
         self.control(
             "eval",
             f"""{{ok, Queue}} = rabbit_amqqueue:lookup(rabbit_misc:r(<<"/">>, queue, <<"{queue}">>)),
@@ -200,10 +203,10 @@ class RabbitMQ(_Node):
             sys:suspend(Process),
             spawn(fun Watch() ->
                 {{messages, Waiting}} = process_info(Process, messages),
-                case [Send || {{'$gen_cast', Send = {{deliver, _, _}}}} <- Waiting] =/= []
-                    orelse lists:keymember('$gen_call', 1, Waiting) of
-                    true -> sys:terminate(Process, {reason});
-                    false -> timer:sleep(10), Watch()
+                case [send || {{'$gen_cast', {{deliver, _, _}}}} <- Waiting]
+                    ++ [detach || {{'$gen_call', _, {{stop_consumer, _}}}} <- Waiting] of
+                    [] -> timer:sleep(10), Watch();
+                    _ -> sys:terminate(Process, {reason})
                 end
             end).""",
         )
