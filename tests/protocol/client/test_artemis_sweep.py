@@ -59,6 +59,21 @@ def start_two(mode=AUTO, **options):
     return peer, session, first, second
 
 
+@pytest.mark.parametrize("mode", [AUTO, AcknowledgeMode.CLIENT])
+def test_remaining_consumer_gets_credit_only_after_the_detach_that_frees_a_stranded_message(mode):
+    peer, session, first, second = start_two(mode)
+    peer.send()
+    assert describe(peer.run(receive_message(second, None))) == "3"  # This leaves it with unused credit.
+    session.deliveries.acknowledge(None)
+    peer.pump()
+    peer.take_log()
+    peer.script(drain=[1], credit=[0, 1])
+    peer.run(second.close())
+    writes = peer.take_writes()
+    assert receive(peer, first, 2) == "4 5"
+    assert writes == "drain | detach | credit 10"
+
+
 def test_sweep_adds_three_round_trips_to_an_empty_poll():
     peer, _, _, second = start_two()
     assert receive(peer, second, 1) == "none"
