@@ -3,6 +3,7 @@
 import os
 import random
 from collections import Counter
+from types import MappingProxyType
 
 import pytest
 
@@ -12,18 +13,21 @@ from jmsish.client.receive import receive
 from tests.support.protocol.racing_peer import RacingPeer
 
 SEEDS = int(os.environ.get("JMSISH_ORDER_SEEDS", "150"))
-STEPS = {"receive": 10, "send": 1, "commit": 3, "fail": 4, "reopen": 1, "switch": 1}
 
 
 class Program:
     """Reads from the newest of up to two consumers. The next message must always be the oldest that is not held."""
 
+    steps = MappingProxyType({"receive": 10, "send": 1, "commit": 3, "fail": 4, "reopen": 1, "switch": 1})
+    modes = (AcknowledgeMode.TRANSACTED, AcknowledgeMode.CLIENT)
+    prefetches = (0, 1, 2, 5, 1000)
+
     def __init__(self, seed):
         self.random = random.Random(seed)
         choose = self.random.choice
         self.peer = RacingPeer(**choose([{}, {"cancel_on_commit": "always"}]))
-        self.session = self.peer.session(choose([AcknowledgeMode.TRANSACTED, AcknowledgeMode.CLIENT]))
-        self.prefetch, self.rate = choose([0, 1, 2, 5, 1000]), choose([0.1, 0.3, 0.6])
+        self.session = self.peer.session(choose(self.modes))
+        self.prefetch, self.rate = choose(self.prefetches), choose([0.1, 0.3, 0.6])
         self.consumers = [self.peer.consumer(self.session, self.prefetch)]
         self.done, self.held, self.failures, self.direct = 0, 0, Counter(), 0
         self.peer.race = self.race
@@ -48,6 +52,10 @@ class Program:
         self.peer.core.now += 3600  # Every fetch from an idle consumer is due.
         delivery = self.peer.run(receive(self.consumers[-1], None, wait=self.random.random() < 0.7))
         assert delivery is not None
+        self.accept(delivery)
+
+    def accept(self, delivery):
+        expected = self.done + self.held + 1
         assert int(delivery.context.body) == expected
         assert delivery.context.delivery_count == 1 + self.failures[expected]
         self.held += 1
@@ -80,16 +88,76 @@ class Program:
             self.consumers.append(self.peer.consumer(self.session, self.prefetch))
 
     def run(self):
-        for step in self.random.choices(list(STEPS), list(STEPS.values()), k=40):
+        for step in self.random.choices(list(self.steps), list(self.steps.values()), k=40):
             self.peer.log.append(step.upper())
             getattr(self, step)()
 
 
+class TurnsProgram(Program):
+    """Opens, polls and closes any of up to three consumers, on a queue that is almost always empty."""
+
+    steps = MappingProxyType(
+        {"receive": 5, "send": 2, "commit": 2, "fail": 2, "open": 2, "close": 2, "turn": 3, "poll": 3, "catch_up": 3}
+    )
+    modes = (*Program.modes, AcknowledgeMode.AUTO)
+    prefetches = (1, 2, 5, 1000, 1000)  # Without a prefetch, a session uses no spare link.
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        choose = self.random.choice
+        self.most, self.lead, self.only_in_races = choose([2, 2, 3]), choose([0, 1, 3]), choose([False, True, True])
+        self.acknowledges_itself = self.session.mode is AcknowledgeMode.AUTO
+
+    def race(self, moment):
+        if self.peer.sent > self.done + self.held + self.lead or (self.only_in_races and moment == "frame"):
+            return 0
+        return min(super().race(moment), 2)
+
+    def send(self):
+        self.peer.send()
+
+    def accept(self, delivery):
+        super().accept(delivery)
+        if self.acknowledges_itself:
+            self.done, self.held = self.done + 1, 0
+
+    def poll(self):
+        if (delivery := self.peer.run(receive(self.consumers[-1], None, wait=False))) is not None:
+            self.accept(delivery)
+
+    def catch_up(self):
+        while self.peer.sent > self.done + self.held and self.random.random() < 0.9:
+            self.receive()
+
+    def commit(self):
+        if not self.acknowledges_itself:
+            super().commit()
+
+    def fail(self):
+        if not self.acknowledges_itself:
+            super().fail()
+
+    def open(self):
+        # Only a first message shows that the queue has no groups, which a spare link would move.
+        if len(self.consumers) < self.most and self.done + self.held:
+            self.consumers.append(self.peer.consumer(self.session, self.prefetch))
+
+    def close(self):
+        if self.done + self.held:
+            self.peer.run(self.consumers.pop(self.random.randrange(len(self.consumers))).close())
+            if not self.consumers:
+                self.open()
+
+    def turn(self):
+        self.consumers.insert(0, self.consumers.pop())
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SEEDS, 50))
-def test_messages_are_received_in_order_and_only_failures_are_counted(first):
+@pytest.mark.parametrize("kind", [Program, TurnsProgram])
+def test_messages_are_received_in_order_and_only_failures_are_counted(kind, first):
     for seed in range(first, first + 50):
-        program = Program(seed)
+        program = kind(seed)
         try:
             program.run()
         except AssertionError:

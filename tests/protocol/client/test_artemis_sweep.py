@@ -49,6 +49,28 @@ def test_poll_gets_what_its_own_drain_has_stranded_before_a_sibling_gets_a_later
     assert receive(peer, second, 1) == "4"
 
 
+@pytest.mark.parametrize("mode", [AUTO, AcknowledgeMode.TRANSACTED])
+def test_first_poll_of_a_second_consumer_is_swept(mode):
+    peer, session, first = start(mode, sent=1)
+    second = peer.consumer(session)
+    peer.script(drain=[1])
+    assert receive(peer, second, 1) == "2"
+    peer.send()
+    assert receive(peer, first, 1) == "3"
+
+
+def test_group_that_came_before_the_second_consumer_allows_a_spare_only_at_its_opening():
+    peer = RacingPeer()
+    session, spares = peer.session(AUTO), record_spares(peer)
+    first = peer.consumer(session)
+    peer.send(group="a")
+    assert receive(peer, first, 1) == "1"
+    second = peer.consumer(session)
+    assert len(spares) == 1
+    assert receive(peer, second, 1) == "none"
+    assert len(spares) == 1
+
+
 def start_two(mode=AUTO, **options):
     """Return a peer, a session and two consumers, of which the second has received message 2."""
     peer, session, first = start(mode, sent=1, **options)
