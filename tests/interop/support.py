@@ -48,8 +48,8 @@ def failover_url(*servers):
     return f"failover:({','.join(server.url for server in servers)})?failover.maxReconnectDelay=500"
 
 
-def wait_until(condition, description):
-    deadline = time.monotonic() + TIMEOUT
+def wait_until(condition, description, timeout=TIMEOUT):
+    deadline = time.monotonic() + timeout
     while not condition():
         assert time.monotonic() < deadline, f"timed out waiting for {description}"
         time.sleep(0.01)

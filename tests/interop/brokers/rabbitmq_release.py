@@ -16,6 +16,8 @@ CLASSIC_QUEUES_COUNT = _IS_4_3
 """Whether a classic queue counts failed deliveries, and one for each message after an unclean restart."""
 HAS_CONSUMER_TIMEOUT = _IS_4_3
 """Whether a quorum queue takes a message back from an AMQP 1.0 consumer."""
+LOST_NODE_SECONDS = 60 if _IS_4_3 else 0
+"""How long a quorum queue withholds the unacknowledged messages of a consumer whose node has failed."""
 HAS_STRICT_PRIORITIES = _IS_4_3
 TAKES_VERSION_1_ADDRESSES = not _IS_4_3
 PURGES_HELD_LETTERS = _IS_4_3

@@ -86,8 +86,8 @@ class Pipeline:
     def resume(self):
         self._resumed.set()
 
-    def wait_until_handled(self):
-        wait_until(lambda: self.handled >= set(self.inputs) - self.poison, self)
+    def wait_until_handled(self, timeout=TIMEOUT):
+        wait_until(lambda: self.handled >= set(self.inputs) - self.poison, self, timeout)
 
     def audit(self):
         """Empty the queues and assert that no input is lost. Without `dead_letter`, poison messages may be."""
@@ -114,7 +114,7 @@ class Pipeline:
                 time.sleep(0.05)
 
 
-def interrupt(pipelines, failure):
+def interrupt(pipelines, failure, timeout=TIMEOUT):
     """Call `failure` while every pipeline is in the middle of a backlog, then wait until the backlog is handled."""
     for pipeline in pipelines:
         pipeline.pause_after(10)
@@ -128,4 +128,4 @@ def interrupt(pipelines, failure):
     for pipeline in pipelines:
         pipeline.feed(5)  # Shows that the worker has reconnected, even if it had finished the backlog.
     for pipeline in pipelines:
-        pipeline.wait_until_handled()
+        pipeline.wait_until_handled(timeout)
