@@ -63,7 +63,6 @@ def process_orders(session: jmsish.Session, prefix: str) -> int:
     failures = 0
     while message := orders.receive(timeout=1):
         try:
-            # Artemis keeps the count of a message above 100 kB at 1, and moves it to its own DLQ in the end.
             if message.delivery_count > MAX_ATTEMPTS:
                 dead_letters.send(message)
             else:
