@@ -3,11 +3,13 @@
 import itertools
 import threading
 from collections import Counter
+from queue import SimpleQueue
 
 import pytest
 
 import jmsish
 import jmsish.aio.worker.unit
+from jmsish.app.read_ahead import GroupReadAhead
 from tests.interop.brokers.artemis import Artemis
 from tests.interop.loss.test_worker_causes import Flow, numbers
 from tests.interop.support import TIMEOUT, drain_queue, on_brokers
@@ -99,10 +101,24 @@ def test_ungrouped_messages_do_not_wait_in_the_room_for_groups(open_shop, earlie
 
 
 @on_brokers("artemis")
-def test_new_groups_are_not_tied_to_a_stuck_unit(open_shop):
+def test_new_groups_are_not_tied_to_a_stuck_unit(open_shop, monkeypatch):
+    """A request for room leaves no credit behind. It can catch a new group until its answer, so sends wait for that."""
+    turns, requests = threading.Semaphore(0), SimpleQueue()
+
+    def make_room(self, call=GroupReadAhead.make_room):
+        if CUSTOMERS[0] in self._groups and turns.acquire(blocking=False):
+            self._checks = 0  # On a quiet queue, only every tenth check would ask.
+            call(self)
+            requests.put((self._consumer.link, self._consumer.link.credit))
+
+    monkeypatch.setattr(GroupReadAhead, "make_room", make_room)
     shop = open_shop()
     shop.get_stuck()
     for count, customer in enumerate(CUSTOMERS[1:], 1):
+        turns.release()
+        link, credit = requests.get(timeout=TIMEOUT)
+        assert credit == 1
+        wait_for(lambda link=link: link.credit == 0)
         shop.send("new", customer)
         wait_for(lambda count=count: shop.count("new") == count)
 
