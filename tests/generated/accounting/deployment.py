@@ -7,6 +7,7 @@ messages than the manual allows therefore never gets to the end of its stop.
 import asyncio
 import math
 import threading
+from collections import defaultdict
 
 import jmsish
 from tests.generated.accounting.ledger import Item
@@ -28,6 +29,7 @@ class Deployment:
         self._max_waiting = None  # known once the successor has started
         self._may_end = threading.Event()
         self._has_stopped = False
+        self._finishers = defaultdict(list)  # for each item, the workers in which a call has succeeded
 
     # For the handlers
 
@@ -37,13 +39,18 @@ class Deployment:
         def hold(context, call_next):
             if self._begin_job(service, worker, context):
                 self._may_end.wait()
-            return call_next()
+            return note_success(context, call_next())
 
         async def hold_async(context, call_next):
             if self._begin_job(service, worker, context):
                 while not self._may_end.is_set():
                     await asyncio.sleep(0.01)
-            return await call_next()
+            return note_success(context, await call_next())
+
+        def note_success(context, reply):
+            for message in context.messages:
+                self._finishers[Item(service, message.properties["item"])].append(worker)
+            return reply
 
         hold.takes_lists = hold_async.takes_lists = True
         return hold_async if self._features.api == "coroutines" else hold
@@ -92,6 +99,14 @@ class Deployment:
                 f"{self._item} of a stopping worker: {self._list_waiting()}"
             )
             raise AssertionError(f"the stop went on after its last handler, that of {self._item}, had returned")
+
+    def list_handed_over(self):
+        """Return the items that the old worker has returned after their handler's success, and those they lead to."""
+        old = self.old_worker
+        items = [item for item, workers in self._finishers.items() if workers.count(old) == 1 < len(workers)]
+        for item in items:
+            items += item.children
+        return items
 
     def _list_waiting(self):
         return [item for item in self._ledger.list_pending() if item != self._item]

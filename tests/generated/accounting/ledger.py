@@ -148,12 +148,13 @@ class Ledger:
         lines = [item for item, ending in self.endings.items() if ending == "commit" and not item.is_event]
         _require_none([item for item in lines if item not in self.dead], "partly committed work was repeated unasked")
 
-    def check_outputs(self, may_repeat):
+    def check_outputs(self, may_repeat, excused=()):
         _require_none(self.unfinished(), "messages were lost")
         _require_none(self.problems, "handlers saw something wrong")
         _require_none(self.outputs.keys() - self.expected, "a failed call's output was sent")
         if not may_repeat:
-            _require_none([item for item, calls in self.outputs.items() if len(calls) > 1], "outputs were duplicated")
+            repeated = [item for item, calls in self.outputs.items() if len(calls) > 1 and item not in excused]
+            _require_none(repeated, "outputs were duplicated")
         assert any(not item.is_event for item in self.outputs), "the system did no work"
 
     def check_effects(self, effects, autocommits):

@@ -470,8 +470,12 @@ class System:
                 ledger.check_partial_commits()
         elif self.sends_directly:
             ledger.check_outputs(may_repeat=has_cuts)
+        elif self._is_transacted:
+            ledger.check_outputs(may_repeat=False)
         else:
-            ledger.check_outputs(may_repeat=not self._is_transacted and features.faults is not None)
+            # A stop returns a message whose send to the full sink times out, and cannot take back its other sends.
+            excused = self.deployment.list_handed_over() if self.deployment and features.full else ()
+            ledger.check_outputs(may_repeat=features.faults is not None, excused=excused)
         is_serial = features.concurrency == 1 or self.reads_events_serially
         if features.successor == "events":  # two workers keep only a group's order, and only if the broker helps
             if self._server is not None or features.broker == "rabbitmq":
