@@ -79,8 +79,9 @@ def _decompresses_pipe(stream: Any) -> bool:
 def read_chunks(stream: Any, size: int) -> Iterator[Any]:
     """Yield the chunks of a buffer, file or iterable."""
     if isinstance(stream, (bytes, bytearray, memoryview)):
-        view = memoryview(stream).cast("B")
-        yield from (view[start : start + size] for start in range(0, len(view), size))
+        # A traceback can keep a chunk alive, and a view of a bytearray would then stop the caller from resizing it.
+        data = stream.cast("B") if isinstance(stream, memoryview) else stream
+        yield from (data[start : start + size] for start in range(0, len(data), size))
         return
     read = getattr(stream, "read", None)
     if read is None:

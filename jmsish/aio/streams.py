@@ -56,9 +56,10 @@ class BodyFile:
 
     async def readinto(self, buffer: Any) -> int:
         """Wait for data and copy it into ``buffer``. Return the number of bytes, or 0 at the end."""
-        view = memoryview(buffer).cast("B")
-        chunk = await self.read(len(view))
-        view[: len(chunk)] = chunk
+        # A traceback can keep this frame alive, and an unreleased view would stop the caller from resizing the buffer.
+        with memoryview(buffer).cast("B") as view:
+            chunk = await self.read(len(view))
+            view[: len(chunk)] = chunk
         return len(chunk)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:

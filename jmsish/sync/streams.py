@@ -34,9 +34,9 @@ class BodyFile(io.RawIOBase):
         """Wait for data and copy it into ``buffer``. Return the number of bytes, or 0 at the end."""
         if self.closed:
             raise ValueError("the file is closed")
-        view = memoryview(buffer).cast("B")
         session = self._session
-        with session._exclusive:
+        # A traceback can keep this frame alive, and an unreleased view would stop `read` from resizing its buffer.
+        with memoryview(buffer).cast("B") as view, session._exclusive:
             driver, chunk = session._driver, b""
             while view and not chunk:
                 taken = driver.step(self._body.take, len(view))
@@ -46,7 +46,7 @@ class BodyFile(io.RawIOBase):
                     chunk = taken
                     driver.flush_soon()
                     break
-        view[: len(chunk)] = chunk
+            view[: len(chunk)] = chunk
         return len(chunk)
 
     def close(self) -> None:

@@ -283,6 +283,28 @@ async def test_connection_loss_fails_read_and_redelivers(api: Api, mode: str) ->
     assert received.jms_redelivered and received.body == BODY * 4
 
 
+@pytest.mark.slow
+async def test_failed_read_leaves_the_buffer_resizable(api: Api) -> None:
+    env, _, (_, body) = await partly_read(api, "transacted")
+    await env.session.rollback()
+    buffer = bytearray(10)
+    with pytest.raises(jmsish.IllegalStateError) as caught:
+        await body.readinto(buffer)
+    buffer.clear()  # The traceback still holds the frames of the read.
+    assert caught.match("no longer available")
+
+
+@pytest.mark.slow
+async def test_failed_send_leaves_the_buffer_resizable(api: Api) -> None:
+    env = await create_env(api, "auto", cuttable=True)
+    producer, buffer = await env.session.create_producer(env.destination), bytearray(BODY)
+    api.cut(env.connection)
+    with pytest.raises(jmsish.JMSError) as caught:
+        await producer.send(stream=buffer)
+    buffer.clear()  # The traceback still holds the frames of the send.
+    assert isinstance(caught.value, jmsish.ConnectionLostError)
+
+
 async def test_session_close_ends_reading_and_acknowledges(api: Api) -> None:
     env, _, (_, body) = await partly_read(api, "auto")
     await env.session.close()
