@@ -356,8 +356,8 @@ def test_earlier_messages_failed_login_does_not_pause_a_bad_message(project, bro
 
     @worker.listener("orders", dead_letter_on=(DatabaseError,), max_pause=1)
     def handle(body: str):
-        if body == "bad":
-            Order.objects.create(total=None)
+        # Both use the database, because on MySQL a thread's first write opens two connections, which looks like a loss.
+        Order.objects.create(total=None if body == "bad" else 1)
         # This thread has its own object for the connection.
         other = connections["other"]
         other.settings_dict = {**other.settings_dict, "NAME": str(tmp_path / "missing" / "db")}
