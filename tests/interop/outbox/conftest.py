@@ -1,4 +1,5 @@
-from contextlib import contextmanager
+import socket
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -11,6 +12,24 @@ from tests.support.outbox.outages import database_outage
 def postgres():
     with PostgreSQL() as server:
         yield server
+
+
+@pytest.fixture(autouse=True)
+def _close_files_of_pg8000(monkeypatch):
+    """pg8000 closes its socket but not the socket's file. The garbage collector's warning would fail a later test."""
+    files = []
+
+    def makefile(self, mode="r", *arguments, call=socket.socket.makefile, **options):
+        file = call(self, mode, *arguments, **options)
+        if mode == "rwb":
+            files.append(file)
+        return file
+
+    monkeypatch.setattr(socket.socket, "makefile", makefile)
+    yield
+    for each in files:
+        with suppress(OSError):
+            each.close()
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """The manual's timeouts of each driver end the wait for a silent database, and cost no attempt."""
 
-import socket
-from contextlib import closing, suppress
+from contextlib import closing
 
 import pytest
 
@@ -11,24 +10,6 @@ from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProj
 from tests.support.scenarios.outbox.held_claim_scenarios import create_worker, publish_orders
 
 pytestmark = pytest.mark.slow
-
-
-@pytest.fixture(autouse=True)
-def _close_files_of_pg8000(monkeypatch):
-    """pg8000 closes its socket but not the socket's file. The garbage collector's warning would fail a later test."""
-    files = []
-
-    def makefile(self, mode="r", *arguments, call=socket.socket.makefile, **options):
-        file = call(self, mode, *arguments, **options)
-        if mode == "rwb":
-            files.append(file)
-        return file
-
-    monkeypatch.setattr(socket.socket, "makefile", makefile)
-    yield
-    for each in files:
-        with suppress(OSError):
-            each.close()
 
 
 @pytest.mark.parametrize(
