@@ -194,6 +194,9 @@ listeners.listener("in")(lambda message, context: context.send("out", django.con
 }
 
 
+@pytest.mark.skipif(
+    sys.version_info >= (3, 15), reason="django-configurations needs load_module, which 3.15 has removed"
+)
 def test_processes_get_the_settings_of_django_configurations(broker, jms, tmp_path):
     pytest.importorskip("configurations")
     (tmp_path / "shop").mkdir()
