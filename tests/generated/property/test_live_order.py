@@ -30,7 +30,7 @@ class Program:
         self.prefetch, self.rate = choose(self.prefetches), choose([0.1, 0.3, 0.6])
         self.consumers = [self.peer.consumer(self.session, self.prefetch)]
         self.done, self.held, self.failures, self.direct = 0, 0, Counter(), 0
-        self.peer.race = self.race
+        self.peer.race, self.peer.strands_early = self.race, seed % 3 > 0
 
     def race(self, moment):
         is_far_ahead = self.peer.sent > self.done + self.held + 8

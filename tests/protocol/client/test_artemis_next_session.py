@@ -53,6 +53,18 @@ def test_message_that_a_consumer_without_prefetch_has_recovered_is_first_for_the
     assert receive_in_next_session(peer, 2) == "1* 2"
 
 
+@pytest.mark.parametrize("closes_consumer", [False, True])
+def test_early_answer_to_the_last_fetch_does_not_leave_the_detach_without_a_message(closes_consumer):
+    peer, session, consumer = start(CLIENT, prefetch=0, sent=1)
+    peer.run(session.recover())
+    peer.strands_early = False
+    peer.script(early=[1])
+    if closes_consumer:
+        peer.run(consumer.close())
+    peer.run(session.close())
+    assert receive_in_next_session(peer, 2) == "1* 2"
+
+
 @pytest.mark.parametrize("end", [ClientSession.close, ClientSession.recover])
 def test_unacknowledged_message_of_a_closed_consumer_is_first_for_the_next_session(end):
     peer, session, consumer = start(CLIENT, sent=1)

@@ -18,6 +18,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Procedure
 from jmsish.client.vendors.artemis.awaited import AwaitedMessages
 from jmsish.client.vendors.artemis.peek import peek_first
+from jmsish.client.vendors.artemis.stranding import fetch_until
 from jmsish.client.vendors.artemis.sweep import can_fetch_unasked, may_read_ahead
 from jmsish.codec import DecodeError
 from jmsish.codec.message import GROUP_ID, GROUP_SEQUENCE, peek_properties
@@ -69,4 +70,4 @@ def fetch_for_detach(consumer: ClientConsumer, returned: AwaitedMessages, deadli
             return
     if can_fetch_for_detach(consumer):
         consumer.drain.announce_requeue()
-        yield from consumer.drain.wait(consumer.drain.start(consumer.link, credit=1), deadline)
+        yield from fetch_until(consumer, lambda: bool(consumer.buffer), 1, lambda: deadline)
