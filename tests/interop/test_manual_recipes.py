@@ -83,6 +83,7 @@ class TestBrokersOwnLetters:
 
 
 @on_brokers(*slow("classic", "classic-scheduler-defaults"))
+@not_with("defaults")
 def test_saved_occurrence_of_a_schedule_is_sent_once(url, connection, create_queue, capfd):
     source, target = create_queue(), create_queue()
     producer = connection.create_session().create_producer()
