@@ -65,6 +65,14 @@ def test_early_answer_to_the_last_fetch_does_not_leave_the_detach_without_a_mess
     assert receive_in_next_session(peer, 2) == "1* 2"
 
 
+def test_second_answer_to_the_first_drain_does_not_leave_the_detach_without_a_message():
+    peer, session, _ = start(CLIENT, sent=1)
+    peer.strands_early = False
+    peer.script(early=[1])
+    peer.run(session.close())
+    assert receive_in_next_session(peer, 2) == "1* 2"
+
+
 @pytest.mark.parametrize("end", [ClientSession.close, ClientSession.recover])
 def test_unacknowledged_message_of_a_closed_consumer_is_first_for_the_next_session(end):
     peer, session, consumer = start(CLIENT, sent=1)

@@ -70,4 +70,5 @@ def fetch_for_detach(consumer: ClientConsumer, returned: AwaitedMessages, deadli
             return
     if can_fetch_for_detach(consumer):
         consumer.drain.announce_requeue()
+        consumer.drain.expect_message()
         yield from fetch_until(consumer, lambda: bool(consumer.buffer), 1, lambda: deadline)
