@@ -1,5 +1,6 @@
 """One database with an outbox, an inbox and a table of effects, through SQLAlchemy or Django."""
 
+import asyncio
 import sys
 import threading
 from contextlib import ExitStack, contextmanager, suppress
@@ -9,6 +10,7 @@ import sqlalchemy
 from sqlalchemy import event, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
+from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 import jmsish
 from jmsish.contrib.sqlalchemy import Outbox
@@ -57,6 +59,9 @@ class Database:
                 connection.execute(text(f"DELETE FROM {table}"))
 
     def query(self, statement):
+        # On SQLite, a read waits for a commit, which waits for the readers that only the event loop can finish.
+        if in_greenlet():
+            return await_only(asyncio.to_thread(self.query, statement))
         with self.engine.connect() as connection:
             return connection.execute(text(statement)).all()
 
