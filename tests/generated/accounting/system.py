@@ -464,8 +464,8 @@ class System:
         # The relay repeats a row whose confirmation is lost or late.
         if self.database is not None:
             ledger.check_outputs(may_repeat=has_cuts)
-            autocommits = self.database.vendor == "mysql" and self.features.engine == "begin-event"
-            ledger.check_effects(self.database.query("SELECT service, item, number FROM effects"), autocommits)
+            effects = self.database.query("SELECT service, item, number FROM effects")
+            ledger.check_effects(effects, self.database.autocommits)
             if not has_cuts:  # a cut can lose the dead letter, as the manual warns
                 ledger.check_partial_commits()
         elif self.sends_directly:
