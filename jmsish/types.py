@@ -14,10 +14,10 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Iterable
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from operator import index
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 __all__ = [
     "Array",
@@ -46,10 +46,8 @@ def _real_class(cls: Any) -> Any:
     return cls.__base__ if cls.__module__ == "freezegun.api" else cls
 
 
-_EPOCH: datetime = _real_class(datetime)(1970, 1, 1, tzinfo=timezone.utc)
+_EPOCH: datetime = _real_class(datetime)(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
-
-_Self = TypeVar("_Self", bound="_FixedInt")
 
 
 class _FixedInt(int):
@@ -59,7 +57,7 @@ class _FixedInt(int):
     MIN: ClassVar[int]
     MAX: ClassVar[int]
 
-    def __new__(cls: type[_Self], value: Any = 0) -> _Self:
+    def __new__[Self: _FixedInt](cls: type[Self], value: Any = 0) -> Self:
         self = int.__new__(cls, index(value))
         if not cls.MIN <= self <= cls.MAX:
             raise ValueError(f"{int(self)} is out of range for {cls.__name__} ({cls.MIN} to {cls.MAX})")

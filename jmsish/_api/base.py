@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from difflib import get_close_matches
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from jmsish.destination import Queue, Topic
 from jmsish.message import BytesMessage, MapMessage, Message, ObjectMessage, StreamMessage, TextMessage
-
-_M = TypeVar("_M", bound=Message)
 
 _SYNONYMS = {"ttl": "time_to_live", "persistent": "delivery_mode", "on_message": "listener"}
 _JAVA_LISTENER_SETTERS = ("set_message_listener", "setMessageListener")
@@ -59,7 +57,7 @@ class FactoryMethods:
     def _validates_property_names(self) -> bool:
         raise NotImplementedError
 
-    def _apply_options(self, message: _M) -> _M:
+    def _apply_options[M: Message](self, message: M) -> M:
         message.validate_property_names = self._validates_property_names()
         return message
 

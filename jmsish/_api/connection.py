@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import ssl
 import warnings
-from typing import TYPE_CHECKING, Any
-
-from typing_extensions import Unpack
+from typing import TYPE_CHECKING, Any, Unpack
 
 from jmsish._api.environment import parse_url_or_default, read_default_url
 from jmsish._api.listeners import EventListener, ExceptionListener, check_listener

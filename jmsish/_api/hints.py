@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from jmsish.client.connection import ClientConnection
-
-_Initializer = TypeVar("_Initializer", bound=Callable[..., None])
 
 ONE_POSITIONAL_ARGUMENT = (
     "send() takes only the message by position: pass the destination to create_producer(), "
@@ -28,7 +26,7 @@ def explain_missing_name(module: str, name: str) -> AttributeError:
     return AttributeError(f"{text}: {hint}", name=name)
 
 
-def refuse_direct_connection(initializer: _Initializer) -> _Initializer:
+def refuse_direct_connection[Initializer: Callable[..., None]](initializer: Initializer) -> Initializer:
     """Make ``Connection(url)`` name ``connect``, instead of failing on the internal parameters of ``__init__``."""
 
     @wraps(initializer)
@@ -39,4 +37,4 @@ def refuse_direct_connection(initializer: _Initializer) -> _Initializer:
             )
         initializer(self, core, *args, **kwargs)
 
-    return cast(_Initializer, initialize)
+    return cast(Initializer, initialize)

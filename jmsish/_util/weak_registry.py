@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
 from weakref import ref
 
-T = TypeVar("T")
 
-
-class WeakRegistry(Generic[T]):
+class WeakRegistry[T]:
     """Like ``weakref.WeakSet``, whose iteration raises ``RuntimeError`` if another thread adds a member meanwhile."""
 
     def __init__(self) -> None:

@@ -7,14 +7,12 @@ import inspect
 from collections.abc import AsyncIterator
 from io import BytesIO
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish._api.streams import MAX_CHUNK_BYTES, check_chunk, read_chunks
 from jmsish.client.streams import StreamedBody
 from jmsish.message import BytesMessage
-
-if TYPE_CHECKING:
-    from jmsish.aio.session import Session
+lazy from jmsish.aio.session import Session
 
 
 class BodyFile:

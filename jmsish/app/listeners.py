@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from jmsish._api.arguments import Duration, check_selector, to_destination, to_positive_seconds, to_seconds
 from jmsish.app.dead_letters import default_dead_letter_queue
@@ -13,8 +13,6 @@ from jmsish.app.policy import DEFAULT_MAX_DELIVERIES, RetryPolicy
 from jmsish.app.routing import Flow, ListenerSettings, Source
 from jmsish.destination import Destination
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
-_Middleware = TypeVar("_Middleware", bound=Middleware)
 _Errors = type[Exception] | Iterable[type[Exception]]
 
 
@@ -25,7 +23,7 @@ class Listeners:
         self._listeners: list[tuple[ListenerSettings, Handler]] = []
         self._middleware: list[Middleware] = []
 
-    def listener(
+    def listener[Function: Callable[..., Any]](
         self,
         destination: Destination | str,
         *,
@@ -51,7 +49,7 @@ class Listeners:
         middleware: Iterable[Middleware] = (),
         list_size: int | None = None,
         list_wait: Duration = 0.0,
-    ) -> Callable[[_Function], _Function]:
+    ) -> Callable[[Function], Function]:
         """Return a decorator that registers a handler and leaves the function unchanged.
 
         The annotation of the handler's first parameter selects what it receives: a ``Message`` (also without an
@@ -152,13 +150,13 @@ class Listeners:
         )
         self._check_source(settings.source)
 
-        def register(function: _Function) -> _Function:
+        def register(function: Function) -> Function:
             self._add(self._listeners, (settings, Handler(function, takes_list=list_size is not None)))
             return function
 
         return register
 
-    def middleware(self, function: _Middleware) -> _Middleware:
+    def middleware[MiddlewareT: Middleware](self, function: MiddlewareT) -> MiddlewareT:
         """Register a function that runs around decoding and the handler, for each attempt of every listener here.
 
         It is called as ``function(context, call_next)`` in the handler's thread. ``call_next()`` runs the rest and

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import jmsish
 from jmsish._api.deadline import Deadline
@@ -23,8 +23,6 @@ from jmsish.client.vendors.artemis.admin import ArtemisQueue as ArtemisQueue
 from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict, check_route, covers
 from jmsish.options import ConnectionTarget
 from jmsish.sync.connection import _connect
-
-T = TypeVar("T")
 
 _CHANGED_BY_A_MOVE = re.compile(r"MessageID|UserID|Timestamp|_AMQ_")
 
@@ -73,7 +71,7 @@ class ArtemisManagement:
     def _request(self, resource: str, operation: str, *arguments: object) -> Any:
         return self._ask(lambda admin: admin.request(resource, operation, *arguments))
 
-    def _ask(self, question: Callable[[ArtemisAdmin], Procedure[T]]) -> T:
+    def _ask[T](self, question: Callable[[ArtemisAdmin], Procedure[T]]) -> T:
         def ask(admin: QueueAdmin) -> Procedure[T]:
             if not isinstance(admin, ArtemisAdmin):  # a failover has reached another product
                 raise jmsish.JMSError("the broker is not Artemis")

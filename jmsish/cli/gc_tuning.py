@@ -21,12 +21,8 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic, process_time
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from types import TracebackType
-
-    from typing_extensions import Self  # in the standard library from 3.11 on
+from types import TracebackType
+from typing import Final, Self
 
 __all__ = ["GCTuner", "without_collection"]
 

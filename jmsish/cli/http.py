@@ -6,14 +6,11 @@ import argparse
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.util import find_spec
-from typing import TYPE_CHECKING
 
 import jmsish
 from jmsish._util.extras import install_hint
 from jmsish.cli.output import log_status
-
-if TYPE_CHECKING:
-    from jmsish.monitoring.snapshot import HealthSource
+lazy from jmsish.monitoring.snapshot import HealthSource
 
 
 def add_http_argument(parser: argparse.ArgumentParser) -> None:

@@ -63,7 +63,7 @@ class QueueLookup:
         try:
             with self._management() as management:
                 rows = management.query("subscription")
-        except (ManagementError, jmsish.JMSError):
+        except ManagementError, jmsish.JMSError:
             return None
         topic = entity_name(self._connection, "topic", topic)
         # The broker reports a topic's shortest address, without `amq.topic/` or an exchange's default key.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from jmsish.client.errors import error_from_peer, unknown_outcome, wrap_error
 from jmsish.client.exchange_admin import ExchangeAdmin, RequestedBinding, RequestedExchange
@@ -23,9 +23,6 @@ from jmsish.errors import (
     ResourceAllocationError,
     UnsupportedFeatureError,
 )
-
-T = TypeVar("T")
-_Admin = TypeVar("_Admin", bound=QueueAdmin)
 
 
 class OwnDeadline(float):
@@ -125,12 +122,12 @@ class Administration:
         action = f"unbind {binding.queue} from the exchange {binding.exchange!r}"
         return self._run(action, self._find_exchange_admin, lambda admin: admin.unbind(binding))
 
-    def run(self, action: str, operation: Callable[[QueueAdmin], Procedure[T]]) -> Procedure[T]:
+    def run[T](self, action: str, operation: Callable[[QueueAdmin], Procedure[T]]) -> Procedure[T]:
         """Run an operation on a queue. `action` is for error messages."""
         return self._run(action, self._find_queue_admin, operation)
 
-    def _run(
-        self, action: str, find_admin: Callable[[str], _Admin], operation: Callable[[_Admin], Procedure[T]]
+    def _run[Admin: QueueAdmin, T](
+        self, action: str, find_admin: Callable[[str], Admin], operation: Callable[[Admin], Procedure[T]]
     ) -> Procedure[T]:
         """Run an operation, and again after a reconnect, unless it has already asked the broker to remove something."""
         while True:

@@ -11,12 +11,10 @@ has stopped waiting has withdrawn the step, so none follows a timeout or an inte
 from __future__ import annotations
 
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from jmsish.client.operations import Procedure, StepFuture
 from jmsish.errors import JMSError, OperationTimeoutError, TransactionInDoubtError
-
-T = TypeVar("T")
 
 
 class _Call(StepFuture[None]):
@@ -73,7 +71,7 @@ class Delegation:
         self.is_reading = False
         self.ready: list[_Call] = []
 
-    def delegate(self, procedure: Procedure[T]) -> Procedure[T]:
+    def delegate[T](self, procedure: Procedure[T]) -> Procedure[T]:
         """Run a procedure, and delegate the step that follows its first wait."""
         error: BaseException | None = None
         try:

@@ -24,13 +24,10 @@ import logging
 import math
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from jmsish.codec import DecodeError
 from jmsish.codec.message import bare_offset, delivery_count_of
-
-if TYPE_CHECKING:
-    from jmsish.client.consumer import ClientConsumer
+lazy from jmsish.client.consumer import ClientConsumer
 
 _log = logging.getLogger("jmsish.client")
 

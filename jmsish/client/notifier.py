@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish.client.early_delivery import seconds_early
 from jmsish.client.waiting_calls import WaitingCalls
@@ -12,9 +12,7 @@ from jmsish.destination import Destination
 from jmsish.errors import JMSError
 from jmsish.events import ConnectionEvent
 from jmsish.message import Message
-
-if TYPE_CHECKING:
-    from jmsish.client.connection import ClientConnection
+lazy from jmsish.client.connection import ClientConnection
 
 _log = logging.getLogger("jmsish.client")
 

@@ -6,11 +6,10 @@ overhead.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-if TYPE_CHECKING:
-    from jmsish.client.connection import ClientConnection
-    from jmsish.events import ConnectionEvent
+lazy from jmsish.client.connection import ClientConnection
+lazy from jmsish.events import ConnectionEvent
 
 
 class Telemetry(Protocol):

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from jmsish.client.errors import is_caused_by
 from jmsish.client.operations import Procedure
 from jmsish.errors import JMSError
 
-T = TypeVar("T")
 _Watcher = Callable[[JMSError, bool], None]
 
 
@@ -29,7 +28,7 @@ class WaitingCalls:
     def __len__(self) -> int:
         return len(self._awaited)
 
-    def track(self, call: Procedure[T]) -> Procedure[T]:
+    def track[T](self, call: Procedure[T]) -> Procedure[T]:
         """Run a procedure whose exceptions reach the application."""
         result: Any = None
         error: BaseException | None = None

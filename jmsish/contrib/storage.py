@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from jmsish._util.harness import read_outbox_time
 from jmsish._util.logging import escape_controls
@@ -18,8 +18,6 @@ FORMAT = 1
 """The version of the tables, of the message encoding and of the inbox key. See docs/reference/outbox-tables.md."""
 
 _MAX_ERROR_LENGTH = 1000
-
-_T = TypeVar("_T")
 
 
 def now_milliseconds() -> int:
@@ -124,7 +122,7 @@ class Storage(Protocol):
     def connect(self, deadlines: Deadlines) -> None:
         """Log in, and prepare the connection."""
 
-    def run(self, queries: Callable[[], _T]) -> _T:
+    def run[T](self, queries: Callable[[], T]) -> T:
         """Call ``queries``. After an error, only ``disconnect`` may follow."""
 
     def has_tables(self) -> bool:

@@ -17,13 +17,9 @@ import functools
 import importlib
 import threading
 from collections.abc import Callable
-from typing import Concatenate, Final, ParamSpec, Protocol, TypeVar
+from typing import Concatenate, Final, Protocol
 
 from jmsish._util.process import in_child
-
-P = ParamSpec("P")
-T = TypeVar("T")
-Driver = TypeVar("Driver")
 
 HOLDING_LOCK: Final = "holding a lock"
 """The thread holds a broker's lock, or another that any connection may need."""
@@ -83,7 +79,7 @@ def hand_over(function: Callable[[], object], name: str) -> None:
         threading.Thread(target=function, name=name, daemon=False).start()
 
 
-def in_driver(method: Callable[Concatenate[Driver, P], T]) -> Callable[Concatenate[Driver, P], T]:
+def in_driver[Driver, **P, T](method: Callable[Concatenate[Driver, P], T]) -> Callable[Concatenate[Driver, P], T]:
     """Make the driver the calling thread's duty during each call of its method."""
 
     @functools.wraps(method)

@@ -121,6 +121,6 @@ def _resolves_to_loopback(host: str, port: int) -> bool:
     try:
         # Resolve as the bind does. Without this flag, glibc takes "*" for the loopback address.
         addresses = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return True  # Binding will fail with a more useful error.
     return all(is_loopback(str(address[0])) for *_, address in addresses)

@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from jmsish.drivers.server.driver import BrokerDriver
 
-_Core = TypeVar("_Core")
-_T = TypeVar("_T")
 
-
-class CurrentRun(Generic[_Core]):
+class CurrentRun[Core]:
     """The driver and the state machine of the latest run. Views keep this object, so a restart reaches them all."""
 
     __slots__ = ("parts",)
 
-    parts: tuple[BrokerDriver, _Core]
+    parts: tuple[BrokerDriver, Core]
     """One attribute, so that another thread never gets the driver of one run with the state machine of another."""
 
-    def call(self, function: Callable[[_Core], _T]) -> _T:
+    def call[T](self, function: Callable[[Core], T]) -> T:
         """Call a function with the state machine, under the broker lock."""
         driver, core = self.parts
         return driver.call_when_current(lambda: function(core))

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from queue import SimpleQueue
-from typing import Final, TypeVar
+from typing import Final
 
 from jmsish._util.time import monotonic
 from jmsish.broker.persistence.journal import Batch
@@ -30,7 +30,6 @@ CHECK_SECONDS: Final = 1.0
 """The interval at which the store's thread checks its files and retries postponed moves."""
 _LOG_INTERVAL_SECONDS: Final = 60.0
 
-_T = TypeVar("_T")
 _log = logging.getLogger("jmsish.broker")
 
 
@@ -82,13 +81,13 @@ class StoreDriver(BrokerDriver):
         self._store_thread = threading.Thread(target=self._run_store, name=f"jmsish-store-{broker.name}", daemon=True)
         self._store_thread.start()
 
-    def call(self, function: Callable[[], _T]) -> _T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Run a function under the broker lock.
 
         If it makes an administrative change, such as declaring a queue, wait until that change is on disk.
         """
 
-        def run() -> tuple[_T, bool]:
+        def run() -> tuple[T, bool]:
             version = self._journal.version
             return function(), self._journal.version != version
 

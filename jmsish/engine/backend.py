@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from struct import Struct
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from jmsish.codec import NULL, TRUE, encode_binary, encode_boolean, encode_uint
 from jmsish.codec.composites import composite
@@ -19,12 +19,10 @@ from jmsish.codec.performatives import (
     encode_end,
 )
 from jmsish.codec.states import AmqpError, DeliveryState
-
-if TYPE_CHECKING:
-    from jmsish.engine.connection import Engine
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
+lazy from jmsish.engine.connection import Engine
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 _pack_disposition = Struct(">IBBH4sBBBBIBIB").pack
 

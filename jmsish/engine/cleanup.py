@@ -8,13 +8,11 @@ link or session. A detached link is kept while the peer can still settle its del
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from jmsish.engine.connection import Engine
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
+lazy from jmsish.engine.connection import Engine
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 
 class DeferredCleanup:

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import re
 from struct import Struct
-from typing import TYPE_CHECKING
 
 from jmsish.codec.frames import serial_difference
-
-if TYPE_CHECKING:
-    from jmsish.codec.states import DeliveryState
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.session import EngineSession
+lazy from jmsish.codec.states import DeliveryState
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.session import EngineSession
 
 _MASK = 0xFFFFFFFF
 _MAX_MERGED = 256

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from jmsish.engine.events import ARRIVED
-
-if TYPE_CHECKING:
-    from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.delivery import Delivery
 
 UNREAD_LIMIT = 1 << 20
 """A session stops reopening its window when its streams hold this many unread bytes."""

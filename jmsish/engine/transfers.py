@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish.codec.conditions import EngineStateError
 from jmsish.engine.backend import transfer_performative
 from jmsish.engine.delivery import UNSENT, Delivery
 from jmsish.engine.events import SENT
-
-if TYPE_CHECKING:
-    from jmsish.codec.states import DeliveryState
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
+lazy from jmsish.codec.states import DeliveryState
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 _MASK = 0xFFFFFFFF
 

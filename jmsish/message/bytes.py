@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from io import BytesIO
-from typing import Any, ClassVar, TypeVar, overload
+from typing import Any, ClassVar, overload
 
 from jmsish.errors import MessageEOFError, MessageFormatError
 from jmsish.message.base import UNREAD
@@ -13,8 +13,6 @@ from jmsish.message.fields import AMQP_VALUE, DATA
 from jmsish.message.sequential import SequentialMessage, parse_read_target
 
 __all__ = ["BytesMessage"]
-
-_T = TypeVar("_T")
 
 
 class BytesMessage(SequentialMessage):
@@ -87,7 +85,7 @@ class BytesMessage(SequentialMessage):
         super().clear_body()
         self._body = b""
 
-    def get_body(self, type: type[_T]) -> _T | None:
+    def get_body[T](self, type: type[T]) -> T | None:
         """Return the body as :meth:`Message.get_body` does (None if it is empty), and ``reset()`` the message."""
         self.reset()
         return super().get_body(type)
@@ -174,7 +172,7 @@ class BytesMessage(SequentialMessage):
         before = self._position
         try:
             return _from_modified_utf8(self._take(self.read_unsigned_short()))
-        except (MessageEOFError, MessageFormatError):
+        except MessageEOFError, MessageFormatError:
             self._position = before
             raise
 

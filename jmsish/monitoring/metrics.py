@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, Metric
@@ -12,10 +12,8 @@ from prometheus_client.registry import Collector
 from jmsish.monitoring.labels import printable
 from jmsish.monitoring.registry import collect_registry
 from jmsish.monitoring.worker_metrics import worker_metrics
-
-if TYPE_CHECKING:
-    from jmsish.app.health import WorkerHealth
-    from jmsish.embedded import EmbeddedBroker
+lazy from jmsish.app.health import WorkerHealth
+lazy from jmsish.embedded import EmbeddedBroker
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 

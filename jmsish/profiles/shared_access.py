@@ -63,7 +63,7 @@ def token_expiry(token: str) -> int | None:
         return None
     try:
         claims = json.loads(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4)))
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         return None
     expiry = claims.get("exp") if isinstance(claims, dict) else None
     return int(expiry) if isinstance(expiry, (int, float)) and not isinstance(expiry, bool) else None

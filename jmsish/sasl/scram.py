@@ -228,7 +228,7 @@ class ScramServer(ServerMechanism):
             return Verdict(None)
         try:
             return (self._final if self._started else self._first)(response.decode())
-        except (self._scram_error, UnicodeDecodeError):
+        except self._scram_error, UnicodeDecodeError:
             # A failed outcome cannot carry SCRAM's reason, and "unknown-user" would reveal too much anyway.
             return Verdict(None)
 

@@ -14,7 +14,6 @@ straight from the encoded message, which is faster than decoding the message fir
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from jmsish.selector.ast import collect_identifiers
 from jmsish.selector.compiler import Lookup, compile_selector
@@ -22,9 +21,7 @@ from jmsish.selector.errors import ParseError
 from jmsish.selector.lexer import DEPTH_LIMIT
 from jmsish.selector.names import look_up
 from jmsish.selector.parser import parse
-
-if TYPE_CHECKING:
-    from jmsish.message import Message
+lazy from jmsish.message import Message
 
 __all__ = ["Selector"]
 

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish.modes import DeliveryMode
 from jmsish.selector.errors import ParseError
 from jmsish.types import Decimal32
-
-if TYPE_CHECKING:
-    from jmsish.message import Message
+lazy from jmsish.message import Message
 
 
 def delivery_mode_name(persistent: bool) -> str:

@@ -78,7 +78,7 @@ def check(directory: Path, progress: Progress) -> CheckReport:
                     report.queues[name] = 0
                 elif kind == MOVES:
                     targets.update(dict.fromkeys(map(tuple, value["origins"]), value["target"]))
-            except (ValueError, KeyError, TypeError):
+            except ValueError, KeyError, TypeError:
                 report.problems.append(f"the definition of the {kind} {name!r} is damaged")
         ((total,),) = database.execute("SELECT count(*) FROM messages")
         last_id = actual_size = 0

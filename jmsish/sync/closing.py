@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any
 
 from jmsish._api.base import StrictAttributes
-
-C = TypeVar("C", bound="Closeable")
 
 
 class Closeable(StrictAttributes):
@@ -15,7 +13,7 @@ class Closeable(StrictAttributes):
     def close(self) -> None:
         raise NotImplementedError
 
-    def __enter__(self: C) -> C:
+    def __enter__[C: Closeable](self: C) -> C:
         return self
 
     def __exit__(self, *exc_info: Any) -> None:

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import io
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish.client.streams import StreamedBody
 from jmsish.message import BytesMessage
-
-if TYPE_CHECKING:
-    from jmsish.sync.session import Session
+lazy from jmsish.sync.session import Session
 
 
 class BodyFile(io.RawIOBase):

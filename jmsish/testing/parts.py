@@ -6,15 +6,13 @@ from collections.abc import Mapping
 from contextlib import suppress
 from copy import copy
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish import aio, sync
 from jmsish.app.default_url import require_url
 from jmsish.app.settings import ConnectionSettings
 from jmsish.options.connection import CONNECTION_FIELDS, TLS_OPTIONS
-
-if TYPE_CHECKING:
-    from jmsish.testing.connections import Connection
+lazy from jmsish.testing.connections import Connection
 
 WORKERS = (sync.Worker, aio.Worker)
 TEMPLATES = (sync.JMSTemplate, aio.JMSTemplate)

@@ -33,7 +33,7 @@ class Timeline:
         """Return a short name for an encoded message. Copies with the same ID have the same name."""
         try:
             key = str(ReceivedMessage(payload).properties()[MESSAGE_ID] or "")
-        except (ValueError, MessageFormatError):
+        except ValueError, MessageFormatError:
             key = ""
         with self._lock:
             return f"message {self._numbers.setdefault(key or fingerprint(payload), len(self._numbers) + 1)}"

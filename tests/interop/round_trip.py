@@ -72,7 +72,7 @@ def _send_and_receive(
         message = case.message(session)
         try:
             producer.send(message, **case.options)
-        except (jmsish.SendRejectedError, jmsish.UnsupportedFeatureError):
+        except jmsish.SendRejectedError, jmsish.UnsupportedFeatureError:
             trip.refused.append(case.name)
             continue
         except jmsish.ConnectionLostError as lost:

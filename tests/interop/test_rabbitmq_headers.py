@@ -3,7 +3,7 @@
 import subprocess
 import sys
 from contextlib import closing
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 
 import pytest
@@ -30,7 +30,7 @@ VALUES = [
     *(0.0, 0.1, 5e-324, -1.7976931348623157e308),
     *("", "größe \U0001f600", "a\0b", "\uffff", "s" * 255, "s" * 256),
     *(b"", b"\xff\0", b"b" * 256),
-    *(datetime(1970, 1, 1, tzinfo=timezone.utc), datetime(9999, 12, 31, 23, 59, 59, tzinfo=timezone.utc)),
+    *(datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)),
     *([], [None] * 300, [1, "a", None], {}, {str(number): None for number in range(300)}, nest(None, 29)),
     *({key: "XL", "plain": 1} for key in ("", "größe", "ü" * 127, "k" * 255, "a\0b", b"\xff")),
 ]

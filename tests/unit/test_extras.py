@@ -1,14 +1,9 @@
 """Install hints agree with the package metadata."""
 
-import sys
+import tomllib
 from pathlib import Path
 
 from jmsish._util.extras import REQUIREMENTS, install_hint
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib
 
 PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text("utf-8"))["project"]
 DEVELOPMENT_EXTRAS = {"apps", "dev", "docs", "peers", "runtimes", "test"}

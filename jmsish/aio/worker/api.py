@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Collection, Hashable, Iterable, Iterator
-from typing import Any, TypeVar
-
-from typing_extensions import Self, Unpack
+from typing import Any, Self, Unpack
 
 from jmsish._api.arguments import Duration, to_positive_seconds, to_timeout
 from jmsish._util.harness import add_reporter, add_run, harnesses
@@ -39,7 +37,6 @@ from jmsish.errors import IllegalStateError, OperationTimeoutError
 
 _log = logging.getLogger("jmsish.app")
 
-_Observer = TypeVar("_Observer", bound=Observer)
 
 _SIGNAL_POLL_SECONDS = 0.1
 
@@ -92,7 +89,7 @@ class Worker(Listeners):
         if listeners not in self._included:
             self._add(self._included, listeners)
 
-    def observer(self, function: _Observer) -> _Observer:
+    def observer[ObserverT: Observer](self, function: ObserverT) -> ObserverT:
         """Register a function that is called after each message has been committed or dead-lettered.
 
         It is called as ``function(context, error)``, with the context of the last attempt. ``error`` is None for a

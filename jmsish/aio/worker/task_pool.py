@@ -5,14 +5,11 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Generic, TypeVar
 
 from jmsish.aio.concurrency import Event, Task
 
-_Item = TypeVar("_Item")
 
-
-class TaskPool(Generic[_Item]):
+class TaskPool[Item]:
     """Calls a function for each item, in order of submission. A slow call holds up no other while the pool has room.
 
     A task that leaves items behind wakes further tasks before it makes its call, twice as many each time. Quick calls
@@ -24,19 +21,19 @@ class TaskPool(Generic[_Item]):
         name: The name of each task.
     """
 
-    def __init__(self, function: Callable[[_Item], Awaitable[None]], size: int, name: str) -> None:
+    def __init__(self, function: Callable[[Item], Awaitable[None]], size: int, name: str) -> None:
         self._function = function
         self._size = size
         self._name = name
         self._lock = threading.Lock()
-        self._items: deque[_Item] = deque()
+        self._items: deque[Item] = deque()
         self._tasks: list[Task] = []
         self._count = 0  # includes the tasks that are about to be started
         self._idle: list[Event] = []
         self._waking = 0  # the tasks that have been woken or started, and have not looked for an item yet
         self._is_closed = False
 
-    async def submit(self, items: Sequence[_Item]) -> None:
+    async def submit(self, items: Sequence[Item]) -> None:
         """Have the function called for each item. Make the calls here if the process cannot start any thread."""
         self._items += items
         self._wake_tasks()

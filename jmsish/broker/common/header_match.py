@@ -121,7 +121,7 @@ def property_reader(names: frozenset[str]) -> PropertyReader:
     def read(payload: bytes) -> dict[str, Any]:
         try:
             properties = scan(payload)
-        except (ValueError, IndexError, struct_error):
+        except ValueError, IndexError, struct_error:
             return {}
         for name, value in properties.items():
             properties[name] = comparable(value)

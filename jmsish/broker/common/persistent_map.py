@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Mapping
-from typing import Any, Final, Generic, TypeVar
-
-V = TypeVar("V")
+from typing import Any, Final
 
 _LOAD_FACTOR: Final = 4
 
 
-class PersistentMap(Generic[V]):
+class PersistentMap[V]:
     """An immutable mapping whose update methods return a modified copy.
 
     It has about sqrt(n) buckets of sqrt(n) entries, so one update copies about 2 * sqrt(n) references.
@@ -63,7 +61,7 @@ class PersistentMap(Generic[V]):
             yield from bucket.items()
 
 
-def _resized(buckets: tuple[dict[Any, V], ...], size: int) -> tuple[dict[Any, V], ...]:
+def _resized[V](buckets: tuple[dict[Any, V], ...], size: int) -> tuple[dict[Any, V], ...]:
     """Grow or shrink the bucket count to suit ``size`` entries."""
     while size > _LOAD_FACTOR * len(buckets) ** 2:
         buckets = _rehashed(buckets, len(buckets) * 2)
@@ -72,7 +70,7 @@ def _resized(buckets: tuple[dict[Any, V], ...], size: int) -> tuple[dict[Any, V]
     return buckets
 
 
-def _rehashed(buckets: tuple[dict[Any, V], ...], count: int) -> tuple[dict[Any, V], ...]:
+def _rehashed[V](buckets: tuple[dict[Any, V], ...], count: int) -> tuple[dict[Any, V], ...]:
     result: tuple[dict[Any, V], ...] = tuple({} for _ in range(count))
     for bucket in buckets:
         for name, value in bucket.items():

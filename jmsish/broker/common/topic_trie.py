@@ -11,11 +11,9 @@ length per word of the key, however many ``#`` it contains.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from jmsish.broker.common.persistent_map import PersistentMap
-
-T = TypeVar("T")
 
 ONE: Final = "*"
 ANY: Final = "#"
@@ -55,7 +53,7 @@ def normalised(pattern: str) -> str:
     return ".".join(result)
 
 
-class Node(Generic[T]):
+class Node[T]:
     """An immutable trie node: the items whose pattern ends here, and the children for words, ``*`` and ``#``."""
 
     __slots__ = ("any", "items", "one", "words")
@@ -100,30 +98,30 @@ class Node(Generic[T]):
         return Node(own_items, self.words, self.one, self.any)
 
 
-def with_item(root: Node[T], pattern: str, item: T) -> Node[T]:
+def with_item[T](root: Node[T], pattern: str, item: T) -> Node[T]:
     """Return the trie with an item added under a normalised pattern."""
     path, node = _path(root, words_of(pattern))
     return _rebuild_path(path, node.with_items((*node.items, item)))
 
 
-def without_item(root: Node[T], pattern: str, item: T) -> Node[T]:
+def without_item[T](root: Node[T], pattern: str, item: T) -> Node[T]:
     """Return the trie without an item under a normalised pattern, pruning empty branches."""
     return _removed(root, words_of(pattern), item)
 
 
-def _removed(root: Node[T], words: list[str], item: T) -> Node[T]:
+def _removed[T](root: Node[T], words: list[str], item: T) -> Node[T]:
     path, node = _path(root, words)
     own_items = node.items
     position = own_items.index(item)
     return _rebuild_path(path, node.with_items(own_items[:position] + own_items[position + 1 :]))
 
 
-def without_items(root: Node[T], items: Iterable[tuple[str, T]]) -> Node[T]:
+def without_items[T](root: Node[T], items: Iterable[tuple[str, T]]) -> Node[T]:
     """Return the trie without the given (normalised pattern, item) pairs, copying each node once."""
     return _without(root, [(words_of(pattern), item) for pattern, item in items], 0)
 
 
-def _without(node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Node[T]:
+def _without[T](node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Node[T]:
     if len(items) == 1:
         ((words, item),) = items
         return _removed(node, words[depth:], item)
@@ -146,7 +144,7 @@ def _without(node: Node[T], items: list[tuple[list[str], T]], depth: int) -> Nod
     return Node(own_items, remaining if remaining is not None and remaining.size else None, one, any)
 
 
-def _path(root: Node[T], words: list[str]) -> tuple[list[tuple[Node[T], str]], Node[T]]:
+def _path[T](root: Node[T], words: list[str]) -> tuple[list[tuple[Node[T], str]], Node[T]]:
     path = []
     node = root
     for word in words:
@@ -155,13 +153,13 @@ def _path(root: Node[T], words: list[str]) -> tuple[list[tuple[Node[T], str]], N
     return path, node
 
 
-def _rebuild_path(path: list[tuple[Node[T], str]], node: Node[T]) -> Node[T]:
+def _rebuild_path[T](path: list[tuple[Node[T], str]], node: Node[T]) -> Node[T]:
     for parent, word in reversed(path):
         node = parent.with_child(word, None if node.is_empty else node)
     return node
 
 
-def find_matches(root: Node[T], key: str) -> list[T]:  # hot path: runs for every key that is not cached
+def find_matches[T](root: Node[T], key: str) -> list[T]:  # hot path: runs for every key that is not cached
     """Return each item whose pattern matches the key, once.
 
     For each word of the key, the search advances all nodes that match the key so far. A node has one parent, so an

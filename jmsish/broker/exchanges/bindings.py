@@ -7,16 +7,13 @@ Each binding counts the messages that it matches. To keep routing fast, a messag
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.config.bindings import Binding, BindingOptions
 from jmsish.broker.queues.entries import Arrival
 from jmsish.broker.queues.queue import Queue
 from jmsish.codec.message.selectors import Predicate
-
-if TYPE_CHECKING:
-    from jmsish.broker.exchanges.exchange import Exchange
-
+lazy from jmsish.broker.exchanges.exchange import Exchange
 
 BindingFilter = Callable[[bytes, int, object], bool]
 """A binding's filter, called with the encoded message, its delivery count and the sending connection."""

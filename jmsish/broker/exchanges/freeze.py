@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from jmsish.broker.common.scheduler import CallbackTimer, TimerService
 from jmsish.broker.exchanges.gates import DRAINING, FREEZER, WRITER, Gate, GateClosed, Waiter
@@ -31,12 +31,9 @@ from jmsish.errors import (
     IllegalStateError,
     InvalidDestinationError,
 )
-
-if TYPE_CHECKING:
-    from jmsish.broker.exchanges.changeset import ChangeSet, Savepoint
-    from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.exchanges.registry import ExchangeRegistry
-
+lazy from jmsish.broker.exchanges.changeset import ChangeSet, Savepoint
+lazy from jmsish.broker.exchanges.exchange import Exchange
+lazy from jmsish.broker.exchanges.registry import ExchangeRegistry
 
 WAITING, HOLDING, ENDED = range(3)
 

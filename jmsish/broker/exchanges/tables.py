@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from jmsish.broker.common.header_match import Criteria, Marker, PropertyReader, property_reader
 from jmsish.broker.common.persistent_map import PersistentMap
@@ -28,7 +28,6 @@ FLUSH_BATCH: Final = 2000
 """Roughly how many binding counters `BindingTable.retire` updates (about 0.1 ms). The others are updated later."""
 
 _Bindings = tuple[ActiveBinding, ...]
-_T = TypeVar("_T", bound="BindingTable")
 
 
 class BindingTable:
@@ -72,7 +71,7 @@ class BindingTable:
             for _, binding in keys.items():
                 yield binding
 
-    def bind(self: _T, active: ActiveBinding) -> _T:
+    def bind[T: BindingTable](self: T, active: ActiveBinding) -> T:
         """Return a new table with the binding added. The binding must not be in this table yet."""
         table = type(self)(self._unflushed)
         binding = active.binding
@@ -82,7 +81,7 @@ class BindingTable:
         self._index_into(table, active, True)
         return table
 
-    def unbind(self: _T, binding: ActiveBinding) -> _T:
+    def unbind[T: BindingTable](self: T, binding: ActiveBinding) -> T:
         """Return a new table without the binding. The binding must be in this table."""
         table = type(self)(self._unflushed)
         keys = self._targets.get(binding.target)
@@ -94,7 +93,7 @@ class BindingTable:
         self._index_into(table, binding, False)
         return table
 
-    def unbind_all(self: _T, bindings: list[ActiveBinding]) -> _T:
+    def unbind_all[T: BindingTable](self: T, bindings: list[ActiveBinding]) -> T:
         """Return a table without the given bindings, which must be all those of one target."""
         table = type(self)(self._unflushed)
         table._targets = self._targets.without(bindings[0].target)
@@ -102,11 +101,11 @@ class BindingTable:
         self._index_without(table, bindings)
         return table
 
-    def _index_into(self: _T, table: _T, binding: ActiveBinding, add: bool) -> None:
+    def _index_into[T: BindingTable](self: T, table: T, binding: ActiveBinding, add: bool) -> None:
         """Set the index of the new ``table`` to this table's index with one binding added or removed."""
         raise NotImplementedError
 
-    def _index_without(self: _T, table: _T, bindings: list[ActiveBinding]) -> None:
+    def _index_without[T: BindingTable](self: T, table: T, bindings: list[ActiveBinding]) -> None:
         """Set the index of the new ``table`` to this table's index without the bindings.
 
         This copies less of the index than removing them one at a time would.

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from jmsish.broker.common.annotations import check_default_annotations
 from jmsish.broker.common.errors import Rejection
@@ -47,12 +47,9 @@ from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine.endpoint import LOCAL_OPEN
 from jmsish.profiles.profile import MESSAGE_COUNT
 from jmsish.types import Symbol
-
-if TYPE_CHECKING:
-    from jmsish.broker.links.interfaces import LinkHost, RequestNode
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-
+lazy from jmsish.broker.links.interfaces import LinkHost, RequestNode
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
 
 _log = logging.getLogger("jmsish.broker")
 

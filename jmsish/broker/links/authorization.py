@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.log_limiter import shortened
@@ -28,15 +28,13 @@ from jmsish.codec.message import USER_ID, bare_offset, property_at
 from jmsish.codec.message.sections import check_order
 from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Coordinator, Source, Target
-
-if TYPE_CHECKING:
-    from jmsish.broker.links.interfaces import AddressSubject, PolicySubject
-    from jmsish.broker.nodes.dynamic import NodeOptions
-    from jmsish.broker.nodes.filters import SubscriptionBinding
-    from jmsish.broker.nodes.registry import Topic
-    from jmsish.broker.nodes.subscriptions import SubscriptionSpec
-    from jmsish.broker.security.permissions import Permissions
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.links.interfaces import AddressSubject, PolicySubject
+lazy from jmsish.broker.nodes.dynamic import NodeOptions
+lazy from jmsish.broker.nodes.filters import SubscriptionBinding
+lazy from jmsish.broker.nodes.registry import Topic
+lazy from jmsish.broker.nodes.subscriptions import SubscriptionSpec
+lazy from jmsish.broker.security.permissions import Permissions
+lazy from jmsish.engine.link import Link
 
 LINK_DISALLOWED: Final = "link disallowed by local policy"
 SESSION_DISALLOWED: Final = AmqpError(RESOURCE_LIMIT_EXCEEDED, "session disallowed by local policy")

@@ -8,18 +8,16 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 from secrets import token_bytes
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.links.transactions import ROLLBACK, UNKNOWN_ID, Transaction
 from jmsish.codec.conditions import RESOURCE_LIMIT_EXCEEDED
 from jmsish.codec.states import ACCEPTED, AmqpError, Declared, DeliveryState, Rejected
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.codec.transactions import Declare, Discharge, decode_control
-
-if TYPE_CHECKING:
-    from jmsish.broker.links.interfaces import LinkHost
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.links.interfaces import LinkHost
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
 
 CAPABILITIES: Final = ("amqp:local-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn")
 _CREDIT: Final = 1000

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import islice
 from sys import maxsize
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish.broker.common.annotations import annotation_limit_error, for_delivery, head_for_delivery, unsettled_limit
 from jmsish.broker.common.selectors import selector_cost
@@ -33,15 +33,12 @@ from jmsish.codec.states import (
 )
 from jmsish.codec.termini import Source
 from jmsish.engine.delivery import UNSENT
-
-if TYPE_CHECKING:
-    from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.links.interfaces import LinkHost
-    from jmsish.broker.nodes.subscriptions import Subscription
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
-
+lazy from jmsish.broker.exchanges.exchange import Exchange
+lazy from jmsish.broker.links.interfaces import LinkHost
+lazy from jmsish.broker.nodes.subscriptions import Subscription
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 FRAME_OVERHEAD = 64
 """Approximate bytes of a transfer frame besides the payload."""

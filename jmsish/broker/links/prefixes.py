@@ -7,16 +7,13 @@ permission is checked, so that a policy covers both spellings.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TypeVar
 
 from jmsish.broker.config.bindings import TOPIC
 from jmsish.broker.nodes.registry import KINDS, QUEUE, NodeRegistry, kind_of
 from jmsish.codec.termini import Source, Target
 
-_Terminus = TypeVar("_Terminus", Source, Target)
 
-
-def read_terminus(nodes: NodeRegistry, terminus: _Terminus) -> _Terminus:
+def read_terminus[Terminus: (Source, Target)](nodes: NodeRegistry, terminus: Terminus) -> Terminus:
     """Return a link's source or target, with the prefix of its address turned into a capability."""
     if terminus.address is None or (prefixed := _split(nodes, terminus.address)) is None:
         return terminus

@@ -21,17 +21,15 @@ it is always handled as with ``"link"``.
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.links.interfaces import PolicySubject
 from jmsish.codec.conditions import CONNECTION_FORCED, MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.states import AmqpError
 from jmsish.types import Symbol, ULong
-
-if TYPE_CHECKING:
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
 
 _log = logging.getLogger("jmsish.broker")
 

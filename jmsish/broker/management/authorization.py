@@ -9,15 +9,12 @@ lists.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from jmsish.broker.links.authorization import may_receive_key, may_send
 from jmsish.broker.management.request import FORBIDDEN, ManagementError
-
-if TYPE_CHECKING:
-    from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.management.interfaces import ManagedConnection
-    from jmsish.broker.queues.queue import Queue
+lazy from jmsish.broker.exchanges.exchange import Exchange
+lazy from jmsish.broker.management.interfaces import ManagedConnection
+lazy from jmsish.broker.queues.queue import Queue
 
 
 def check_targets(connection: ManagedConnection | None, addresses: Iterable[str]) -> None:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from jmsish.broker.config.bindings import EXCHANGE, QUEUE, parse_binding
 from jmsish.broker.config.suggestions import suggest_name
@@ -36,13 +36,11 @@ from jmsish.broker.management.request import (
     parse_json_string,
 )
 from jmsish.errors import InvalidDestinationError, JMSError
-
-if TYPE_CHECKING:
-    from jmsish.broker.exchanges.changeset import ChangeSet
-    from jmsish.broker.exchanges.exchange import Exchange
-    from jmsish.broker.exchanges.registry import ExchangeRegistry
-    from jmsish.broker.management.interfaces import ManagedConnection
-    from jmsish.broker.queues.queue import Queue
+lazy from jmsish.broker.exchanges.changeset import ChangeSet
+lazy from jmsish.broker.exchanges.exchange import Exchange
+lazy from jmsish.broker.exchanges.registry import ExchangeRegistry
+lazy from jmsish.broker.management.interfaces import ManagedConnection
+lazy from jmsish.broker.queues.queue import Queue
 
 _EXCHANGES: Final = ExchangeEntity()
 _BINDINGS: Final = BindingEntity()

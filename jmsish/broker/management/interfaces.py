@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from jmsish.broker.common.memory_budget import MemoryBudget
 from jmsish.broker.common.scheduler import JobScheduler
@@ -15,11 +15,9 @@ from jmsish.broker.queues.queue import Queue
 from jmsish.broker.security.admission import Denials
 from jmsish.broker.store_records import StoreStatistics
 from jmsish.codec.states import AmqpError
-
-if TYPE_CHECKING:
-    from jmsish.broker.management.leases import Leases
-    from jmsish.broker.management.node import ManagementNode
-    from jmsish.broker.management.query import QueryRunner
+lazy from jmsish.broker.management.leases import Leases
+lazy from jmsish.broker.management.node import ManagementNode
+lazy from jmsish.broker.management.query import QueryRunner
 
 
 class ManagedConnection(AddressSubject, ViewableConnection, Protocol):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from jmsish.broker.exchanges.freeze import ENDED, HOLDING
 from jmsish.broker.management.request import (
@@ -26,11 +26,9 @@ from jmsish.broker.management.request import (
     bad_request_on,
     parse_json_string,
 )
-
-if TYPE_CHECKING:
-    from jmsish.broker.exchanges.changeset import ChangeSet
-    from jmsish.broker.exchanges.freeze import Freeze
-    from jmsish.broker.management.interfaces import ManagedConnection
+lazy from jmsish.broker.exchanges.changeset import ChangeSet
+lazy from jmsish.broker.exchanges.freeze import Freeze
+lazy from jmsish.broker.management.interfaces import ManagedConnection
 
 MAX_ENDED_LEASES: Final = 100
 """How many ended leases a connection remembers, so that a late request learns why its lease ended."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jmsish.broker.common.annotations import for_delivery
 from jmsish.broker.common.selectors import parse_selector
@@ -11,9 +11,7 @@ from jmsish.broker.management.authorization import check_browse
 from jmsish.broker.management.request import BAD_REQUEST, NOT_FOUND, OK, ManagementError, RequestContext, Response
 from jmsish.broker.management.scan import Candidate, Scan, Slot, delayed, in_slots
 from jmsish.broker.queues.queue import Queue
-
-if TYPE_CHECKING:
-    from jmsish.broker.management.bindings import ResponseOrFuture
+lazy from jmsish.broker.management.bindings import ResponseOrFuture
 
 AVAILABLE, DELAYED, ACQUIRED = "available", "delayed", "acquired"
 

@@ -9,17 +9,15 @@ from __future__ import annotations
 
 import logging
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.common.log_limiter import shortened
 from jmsish.broker.links.authorization import check_management, may_send
 from jmsish.broker.management.operations import process_request
 from jmsish.broker.management.query import QueryRunner
 from jmsish.broker.queues.queue import Arrival, Queue
-
-if TYPE_CHECKING:
-    from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
+lazy from jmsish.engine.link import Link
 
 _log = logging.getLogger("jmsish.broker")
 _PRIORITY = 4

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, fields
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from jmsish.broker.config import BrokerConfig
 from jmsish.broker.config.bindings import with_ulongs
@@ -28,9 +28,7 @@ from jmsish.broker.management.request import (
     parse_json_string,
 )
 from jmsish.broker.security.admission import Denials, VhostDenials
-
-if TYPE_CHECKING:
-    from jmsish.broker.security.admission import Admission
+lazy from jmsish.broker.security.admission import Admission
 
 _GLOBAL_COUNTERS: Final = tuple(item.name for item in fields(Denials) if item.name != "vhosts")
 _COUNTERS: Final = tuple(item.name for item in fields(VhostDenials))
@@ -195,7 +193,7 @@ class GroupEntity(EntityType[PolicyOwner]):
 def _lookup_errors_as(status: int) -> Iterator[None]:
     try:
         yield
-    except (KeyError, IndexError):
+    except KeyError, IndexError:
         raise  # a bug: the policy reports a missing name with LookupError itself
     except LookupError as error:
         raise ManagementError(status, str(error.args[0])) from None

@@ -11,15 +11,13 @@ from collections import deque
 from collections.abc import Sequence
 from concurrent.futures import Future
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from jmsish.broker.management.request import OK, Response
 from jmsish.codec.encoder import Encoded, encode, encode_list
-
-if TYPE_CHECKING:
-    from jmsish.broker.common.scheduler import JobScheduler
-    from jmsish.broker.management.interfaces import ManagedConnection
-    from jmsish.broker.management.request import EntityType
+lazy from jmsish.broker.common.scheduler import JobScheduler
+lazy from jmsish.broker.management.interfaces import ManagedConnection
+lazy from jmsish.broker.management.request import EntityType
 
 ROW_COST: Final = 10
 """How much of a broker step's job budget one result row uses. Processing one message uses 1."""

@@ -7,13 +7,11 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import isfinite
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NamedTuple, TypeVar
+from typing import Any, ClassVar, Final, NamedTuple
 
 from jmsish.broker.config.suggestions import suggest_name
 from jmsish.broker.exchanges.exchange import Exchange
-
-if TYPE_CHECKING:
-    from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
+lazy from jmsish.broker.management.interfaces import ManagedBroker, ManagedConnection
 
 OK, CREATED, STAGED, NO_CONTENT, INTERNAL_ERROR, NOT_IMPLEMENTED = 200, 201, 202, 204, 500, 501
 
@@ -23,9 +21,6 @@ EMPTY_BODIES: Final[tuple[object, ...]] = (None, "", b"", [], {}, b"{}", b"null"
 """The bodies that hold no arguments, so that a request can be obeyed without reading them."""
 
 _NAME_KEYS: Final = ("name", "identity", "object-path")
-
-
-NodeT = TypeVar("NodeT")
 
 
 class ManagementError(Exception):
@@ -48,7 +43,7 @@ def bad_request_on(*errors: type[Exception], prefix: str = "") -> Iterator[None]
         raise ManagementError(BAD_REQUEST, f"{prefix}{error}") from None
 
 
-class EntityType(Generic[NodeT]):
+class EntityType[NodeT]:
     """A type of manageable entity. Subclasses implement the methods for the operations they list."""
 
     name: ClassVar[str]

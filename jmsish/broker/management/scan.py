@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from jmsish.broker.common.selectors import selector_cost, selector_size
 from jmsish.broker.management.request import NOT_FOUND, ManagementError, RequestContext, Response
@@ -24,15 +24,14 @@ from jmsish.selector import Selector
 
 _READ_AHEAD_MESSAGES: Final = 200
 
-_Place = TypeVar("_Place")
 Slot = tuple[Block, int]
 
 
 @dataclass(slots=True)
-class Candidate(Generic[_Place]):
+class Candidate[Place]:
     """A message to examine. The payload of a stored message is empty until its body is loaded."""
 
-    place: _Place
+    place: Place
     payload: bytes
     history: History | None
 
@@ -58,7 +57,7 @@ def delayed(queue: Queue) -> Iterator[Candidate[tuple[float, int]]]:
         yield Candidate((due, number), item.payload, item.history)
 
 
-class Scan(Generic[_Place]):
+class Scan[Place]:
     """A long request that passes each candidate that matches a selector to ``visit``, until that returns False.
 
     ``finish`` then builds the response. Scans run one at a time, and one whose connection is lost is abandoned.
@@ -68,9 +67,9 @@ class Scan(Generic[_Place]):
         self,
         context: RequestContext,
         queue: Queue,
-        candidates: Iterator[Candidate[_Place] | None],
+        candidates: Iterator[Candidate[Place] | None],
         selector: Selector | None,
-        visit: Callable[[Candidate[_Place]], bool],
+        visit: Callable[[Candidate[Place]], bool],
         finish: Callable[[], Response],
     ) -> None:
         self._runner, self._connection = context.broker.management.scans, context.connection
@@ -80,7 +79,7 @@ class Scan(Generic[_Place]):
         self._weight = selector_cost(0 if selector is None else selector_size(selector.text))
         self._visit, self._finish = visit, finish
         self.done: Future[Response] = Future()
-        self._ahead: deque[Candidate[_Place]] = deque()
+        self._ahead: deque[Candidate[Place]] = deque()
         self._loading = 0
 
     def start(self) -> Future[Response]:
@@ -122,7 +121,7 @@ class Scan(Generic[_Place]):
                 break
         return count
 
-    def _load(self, candidate: Candidate[_Place]) -> int:
+    def _load(self, candidate: Candidate[Place]) -> int:
         """Fill in the payload of a stored message, now or once it is read. Return the bytes that must be read."""
         if candidate.payload or not isinstance(candidate.history, StoredHistory):
             return 0
@@ -135,7 +134,7 @@ class Scan(Generic[_Place]):
         self._queue.journal.load(body, partial(self._loaded, candidate))
         return body.size
 
-    def _loaded(self, candidate: Candidate[_Place], payload: bytes) -> None:
+    def _loaded(self, candidate: Candidate[Place], payload: bytes) -> None:
         candidate.payload = payload
         self._loading -= 1
         if not self._loading:

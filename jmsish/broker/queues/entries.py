@@ -15,11 +15,9 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, insort
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-if TYPE_CHECKING:
-    from jmsish.broker.queues.groups import Group
-
+lazy from jmsish.broker.queues.groups import Group
 
 BLOCK_SIZE: Final = 128
 

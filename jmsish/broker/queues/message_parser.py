@@ -179,7 +179,7 @@ def is_truncated(payload: bytes) -> bool:
             offset = skip(payload, offset)
             if offset >= len(payload):
                 break
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         return True
     except DecodeError:
         return False

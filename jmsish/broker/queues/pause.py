@@ -6,10 +6,8 @@ Without the pause, a consumer could receive the second of two requeued messages 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from jmsish.broker.queues.queue import Queue
+lazy from jmsish.broker.queues.queue import Queue
 
 
 class DispatchPause:

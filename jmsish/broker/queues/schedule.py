@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Container
 from heapq import heapify, heappop, heappush
 from itertools import count
-from typing import TYPE_CHECKING
 
 from jmsish.broker.common.scheduler import DEAD_LETTER_COST
 from jmsish.broker.queues.entries import ACQUIRED, RETURNED, Arrival, Block, Entry, History, Position
 from jmsish.broker.queues.pause import DispatchPause
-
-if TYPE_CHECKING:
-    from jmsish.broker.queues.queue import Queue
+lazy from jmsish.broker.queues.queue import Queue
 
 NEVER = float("inf")
 _MIN_COMPACT_SIZE = 64

@@ -11,14 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from heapq import heapify, heappop, heappush
-from typing import TYPE_CHECKING
 
 from jmsish.broker.queues.entries import BARRED, FREE, Block, Entry, History, Level, Position
 from jmsish.broker.queues.groups import Group, Location, compact
-
-if TYPE_CHECKING:
-    from jmsish.broker.queues.dispatch import Consumer
-    from jmsish.broker.queues.queue import Queue
+lazy from jmsish.broker.queues.dispatch import Consumer
+lazy from jmsish.broker.queues.queue import Queue
 
 MessageFilter = Callable[[bytes, int], bool]
 """A consumer's filter, called with the encoded message and its delivery count."""

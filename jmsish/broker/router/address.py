@@ -7,16 +7,13 @@ A *mobile address* has no queue; it is located wherever a receiver is attached. 
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
 
 from jmsish.broker.router.routing_table import ADDRESS
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.egress import Egress
-    from jmsish.broker.router.forwarding import ForwardedMessage
-    from jmsish.broker.router.ingress import Branch, Ingress
-    from jmsish.broker.router.interfaces import RouterContext, RouterLinkHost
-    from jmsish.codec.states import AmqpError
+lazy from jmsish.broker.router.egress import Egress
+lazy from jmsish.broker.router.forwarding import ForwardedMessage
+lazy from jmsish.broker.router.ingress import Branch, Ingress
+lazy from jmsish.broker.router.interfaces import RouterContext, RouterLinkHost
+lazy from jmsish.codec.states import AmqpError
 
 
 class Address:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import MANAGEMENT
@@ -26,10 +25,8 @@ from jmsish.broker.router.management import RequestLink, attach_response_link
 from jmsish.broker.router.relay import RelayIn
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.termini import Coordinator, Source, Target
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.router.connection import RouterConnection
+lazy from jmsish.engine.link import Link
 
 
 def accept_link(connection: RouterConnection, link: Link) -> Egress | Ingress | ControlReceiver | RelayIn:

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.router import ADDRESS_LIMIT
 from jmsish.codec.conditions import DECODE_ERROR, INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED, UNAUTHORIZED_ACCESS
 from jmsish.codec.message import USER_ID
 from jmsish.codec.message.sections import bare_offset, check_order, property_at
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.delivery import Delivery
+lazy from jmsish.broker.router.interfaces import RouterLinkHost
+lazy from jmsish.engine.delivery import Delivery
 
 
 def checks_user_id(connection: RouterLinkHost) -> bool:

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from sys import maxsize
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.config.limits import MAX_UINT
@@ -49,18 +49,15 @@ from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.codec.termini import Coordinator, Source, Target, Terminus
 from jmsish.engine import events
 from jmsish.engine.endpoint import LOCAL_CLOSE
-
-if TYPE_CHECKING:
-    from jmsish.broker.links.transactions import Transaction
-    from jmsish.broker.router.address import Address
-    from jmsish.broker.router.control import Update
-    from jmsish.broker.router.management import ResponseRoute
-    from jmsish.broker.router.node import RouterNode
-    from jmsish.engine.connection import Engine
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
-
+lazy from jmsish.broker.links.transactions import Transaction
+lazy from jmsish.broker.router.address import Address
+lazy from jmsish.broker.router.control import Update
+lazy from jmsish.broker.router.management import ResponseRoute
+lazy from jmsish.broker.router.node import RouterNode
+lazy from jmsish.engine.connection import Engine
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 FOREIGN_WINDOW: Final = 40
 """The incoming session window, in frames, for peers that lack jmsish's shared-window extension.

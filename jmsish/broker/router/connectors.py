@@ -16,14 +16,12 @@ from __future__ import annotations
 import logging
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.config.router import redact_url
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
-    from jmsish.broker.router.link_routes import RelayConnector
-    from jmsish.broker.router.node import RouterNode
+lazy from jmsish.broker.router.connection import RouterConnection
+lazy from jmsish.broker.router.link_routes import RelayConnector
+lazy from jmsish.broker.router.node import RouterNode
 
 _log = logging.getLogger("jmsish.broker")
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.router.routing_table import ADDRESS, CONNECTOR, HOPS_LIMIT, JOIN, PREFIX, ROUTER, SEPARATOR
 from jmsish.codec import DecodeError, decode, encode
@@ -16,13 +16,10 @@ from jmsish.codec.conditions import MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Source, Target
 from jmsish.types import Described, UInt
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
-
+lazy from jmsish.broker.router.interfaces import RouterLinkHost
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 CONTROL: Final = "$router"
 """The address of a router's control link."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jmsish.broker.management.entities import describe_connection
 from jmsish.broker.management.policy import GroupEntity, PolicyEntity, VhostEntity
@@ -13,11 +13,9 @@ from jmsish.broker.router import views
 from jmsish.broker.router.connectors import STATES
 from jmsish.broker.router.routing_table import ADDRESS, ROUTER
 from jmsish.codec.states import AmqpError
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
-    from jmsish.broker.router.connectors import Connector
-    from jmsish.broker.router.node import RouterNode
+lazy from jmsish.broker.router.connection import RouterConnection
+lazy from jmsish.broker.router.connectors import Connector
+lazy from jmsish.broker.router.node import RouterNode
 
 
 class RouterEntity(EntityType["RouterNode"]):

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.names import MANAGEMENT
@@ -31,12 +30,10 @@ from jmsish.codec.message import TO
 from jmsish.codec.message.sections import SectionValidator
 from jmsish.codec.states import RELEASED, AmqpError, DeliveryState, Rejected
 from jmsish.engine.incoming_stream import IncomingStream
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.address import Address
-    from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.router.address import Address
+lazy from jmsish.broker.router.interfaces import RouterLinkHost
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
 
 WINDOW = 250
 """Maximum number of waiting or unsettled messages per link."""

@@ -7,24 +7,22 @@ documented on `RouterConnection` and `RouterNode`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from jmsish.broker.common.scheduler import TimerService
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.address import Address
-    from jmsish.broker.router.egress import Egress
-    from jmsish.broker.router.ingress import Ingress
-    from jmsish.broker.router.relay import RelaySession
-    from jmsish.broker.router.roles import RouterIdentity
-    from jmsish.broker.router.routing_table import RoutingTable
-    from jmsish.broker.security.permissions import Permissions
-    from jmsish.codec.states import AmqpError, DeliveryState
-    from jmsish.codec.termini import Terminus
-    from jmsish.engine.connection import Engine
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
+lazy from jmsish.broker.router.address import Address
+lazy from jmsish.broker.router.egress import Egress
+lazy from jmsish.broker.router.ingress import Ingress
+lazy from jmsish.broker.router.relay import RelaySession
+lazy from jmsish.broker.router.roles import RouterIdentity
+lazy from jmsish.broker.router.routing_table import RoutingTable
+lazy from jmsish.broker.security.permissions import Permissions
+lazy from jmsish.codec.states import AmqpError, DeliveryState
+lazy from jmsish.codec.termini import Terminus
+lazy from jmsish.engine.connection import Engine
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 
 class RouterContext(TimerService, Protocol):

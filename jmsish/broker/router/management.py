@@ -11,7 +11,7 @@ from __future__ import annotations
 import logging
 from concurrent.futures import Future
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from jmsish.broker.common.errors import Rejection
 from jmsish.broker.common.log_limiter import shortened
@@ -25,10 +25,8 @@ from jmsish.codec.conditions import NOT_IMPLEMENTED
 from jmsish.codec.states import ACCEPTED, AmqpError, DeliveryState
 from jmsish.codec.termini import Source
 from jmsish.engine.delivery import UNSENT, Delivery
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.connection import RouterConnection
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.router.connection import RouterConnection
+lazy from jmsish.engine.link import Link
 
 REQUEST_LIMIT: Final = 1 << 20
 """Maximum size of a request, in bytes. Requests are not streamed."""

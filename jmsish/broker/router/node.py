@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from dataclasses import replace
 from itertools import count
 from secrets import token_hex
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from jmsish._version import VERSION
@@ -39,12 +39,10 @@ from jmsish.engine.connection import Engine
 from jmsish.engine.selection import load_backend
 from jmsish.engine.trace import engine_class
 from jmsish.sasl.negotiation import SaslClient
-
-if TYPE_CHECKING:
-    from jmsish.broker.config import BrokerConfig
-    from jmsish.broker.router.interfaces import RouterLinkHost
-    from jmsish.sasl.mechanisms import DeferredStep
-    from jmsish.sasl.oauth import TokenAuthenticator
+lazy from jmsish.broker.config import BrokerConfig
+lazy from jmsish.broker.router.interfaces import RouterLinkHost
+lazy from jmsish.sasl.mechanisms import DeferredStep
+lazy from jmsish.sasl.oauth import TokenAuthenticator
 
 MAX_FRAME_SIZE = 1 << 14
 """Largest frame, in bytes. It also limits a selector on a link route, because an attach must fit into one frame."""

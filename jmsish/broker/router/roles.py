@@ -11,15 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jmsish.broker.common.names import ID_PROPERTY
 from jmsish.broker.config.router import router_id_error
 from jmsish.engine.window_sharing import SHARED_WINDOWS
 from jmsish.types import Symbol
-
-if TYPE_CHECKING:
-    from jmsish.codec.performatives import Open
+lazy from jmsish.codec.performatives import Open
 
 INTERIOR: Final = "interior"
 EDGE: Final = "edge"

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 ADDRESS: Final = "A"
 PREFIX: Final = "L"
@@ -31,8 +31,6 @@ HOPS_LIMIT: Final = 1000
 SEPARATOR: Final = "\n"
 """Separates the parts of a key. Router ids and connector names cannot contain it."""
 
-Neighbour = TypeVar("Neighbour")
-
 
 def join_key(role: str, dialler: str, dialled: str) -> str:
     """Return the key for the connection that the router ``dialler`` opened to the router ``dialled``."""
@@ -47,7 +45,7 @@ class RoutingLoopError(Exception):
         self.router = router
 
 
-class RoutingTable(Generic[Neighbour]):
+class RoutingTable[Neighbour]:
     """This router's own (*local*) keys, those *learned* from neighbours, and the changes still to be advertised."""
 
     def __init__(self, router: str) -> None:

@@ -15,14 +15,12 @@ The exception is a discharge, which passes a message that is still arriving on a
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from jmsish.broker.router.egress import Egress
-    from jmsish.broker.router.forwarding import ForwardedMessage
-    from jmsish.codec.states import DeliveryState
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.router.egress import Egress
+lazy from jmsish.broker.router.forwarding import ForwardedMessage
+lazy from jmsish.codec.states import DeliveryState
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
 
 
 class Transit:

@@ -5,17 +5,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 from jmsish.broker.router.control import ControlReceiver, ControlSender
 from jmsish.broker.router.relay import RelayIn, RelayOut
 from jmsish.broker.router.roles import EDGE, INTER_ROUTER, INTERIOR
 from jmsish.broker.router.routing_table import ADDRESS, JOIN, ROUTER, SEPARATOR
-
-if TYPE_CHECKING:
-    from jmsish.broker.router.connection import LinkEndpoint, RouterConnection
-    from jmsish.broker.router.node import RouterNode
-    from jmsish.engine.link import Link
+lazy from jmsish.broker.router.connection import LinkEndpoint, RouterConnection
+lazy from jmsish.broker.router.node import RouterNode
+lazy from jmsish.engine.link import Link
 
 _MASK: Final = 0xFFFFFFFF
 

@@ -11,7 +11,7 @@ import logging
 import platform
 from collections.abc import Callable, Iterable, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from jmsish.broker.config.remote_hosts import host_of
 from jmsish.broker.links.authorization import SESSION_DISALLOWED, record_session_denied
@@ -28,9 +28,7 @@ from jmsish.engine.connection import Engine
 from jmsish.engine.link import Link
 from jmsish.engine.session import EngineSession
 from jmsish.types import Symbol
-
-if TYPE_CHECKING:
-    from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.delivery import Delivery
 
 CLOSE_TIMEOUT: Final = 1.0
 """Seconds to wait for the peer's ``close``. Input is read and dropped meanwhile, because closing a socket with

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from jmsish.broker.common.names import ID_PROPERTY, MANAGEMENT
 from jmsish.broker.links.attach import LinkHandler, LookupLink, PendingAttach, answer_attach
@@ -36,16 +36,13 @@ from jmsish.codec.states import AmqpError, TransactionalState
 from jmsish.engine import events
 from jmsish.engine.window_sharing import SHARED_WINDOWS
 from jmsish.types import Symbol, UInt
-
-if TYPE_CHECKING:
-    from jmsish.broker.management.node import ManagementNode
-    from jmsish.broker.server.broker import Broker
-    from jmsish.codec.performatives import Open
-    from jmsish.engine.connection import Engine
-    from jmsish.engine.delivery import Delivery
-    from jmsish.engine.link import Link
-    from jmsish.engine.session import EngineSession
-
+lazy from jmsish.broker.management.node import ManagementNode
+lazy from jmsish.broker.server.broker import Broker
+lazy from jmsish.codec.performatives import Open
+lazy from jmsish.engine.connection import Engine
+lazy from jmsish.engine.delivery import Delivery
+lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.session import EngineSession
 
 DISPOSITION_BATCH: Final = 1000
 """Most deliveries of one disposition frame to process at once (1 to 4 ms).

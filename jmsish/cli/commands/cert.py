@@ -178,7 +178,7 @@ def _issue(
 
 
 def _now() -> datetime.datetime:
-    return datetime.datetime.now(datetime.timezone.utc)
+    return datetime.datetime.now(datetime.UTC)
 
 
 def _expiry(days: int, authority: x509.Certificate) -> datetime.datetime:

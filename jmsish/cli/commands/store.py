@@ -5,15 +5,12 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from jmsish.cli.errors import CommandError
 from jmsish.cli.output import print_error, print_line
 from jmsish.cli.parsing import OneLineParser, add_subparser
 from jmsish.embedded.paths import resolve_path
-
-if TYPE_CHECKING:
-    from jmsish.stores.maintenance import CheckReport
+lazy from jmsish.stores.maintenance import CheckReport
 
 EPILOG = """\
 examples:

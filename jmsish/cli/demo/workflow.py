@@ -103,7 +103,7 @@ class Drain:
 
 
 Action = Open | Send | Receive | Commit | Rollback | CloseConsumer | OpenConsumer | CutConnection | Peek | Drain
-Workflow = Generator[Action, Any, None]
+Workflow = Generator[Action, Any]
 
 
 class WorkflowError(Exception):

@@ -340,7 +340,7 @@ def _parse_mechanisms(response: bytes) -> list[str]:
     try:
         _, offset = read_descriptor(frame, frame[4] * 4)
         fields = decode_list(frame, offset, int.from_bytes(frame[:4], "big"), "sasl-mechanisms")
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         return []
     offered = fields[0] if fields else None
     return [str(offered)] if isinstance(offered, str) else [str(mechanism) for mechanism in offered or ()]

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-
-from typing_extensions import Self
+from typing import Self
 
 import jmsish
 from jmsish._api.deadline import Deadline

@@ -11,7 +11,6 @@ from contextlib import closing, contextmanager, suppress
 from importlib.util import find_spec
 from io import StringIO
 from time import sleep
-from typing import TYPE_CHECKING
 
 import jmsish
 from jmsish._util.extras import install_hint
@@ -23,9 +22,7 @@ from jmsish.cli.output import mask_secrets, print_line
 from jmsish.cli.parsing import OneLineParser, positive_int, seconds
 from jmsish.cli.top.keyboard import Wait, quit_key
 from jmsish.cli.top.readings import read
-
-if TYPE_CHECKING:
-    from jmsish.cli.top.view import Screen
+lazy from jmsish.cli.top.view import Screen
 
 EPILOG = """\
 examples:
@@ -88,7 +85,7 @@ def run(arguments: argparse.Namespace) -> int:
     return 0
 
 
-def watch(arguments: argparse.Namespace, wait: Wait) -> Generator[Screen, None, None]:
+def watch(arguments: argparse.Namespace, wait: Wait) -> Generator[Screen]:
     """Yield a screen per interval until the user quits. Once the broker has answered, reconnect after any failure."""
     screen = None
     while True:
@@ -107,7 +104,7 @@ def watch(arguments: argparse.Namespace, wait: Wait) -> Generator[Screen, None, 
                 return
 
 
-def _read_screens(arguments: argparse.Namespace, limit: int | None) -> Generator[Screen, None, None]:
+def _read_screens(arguments: argparse.Namespace, limit: int | None) -> Generator[Screen]:
     """Connect, and read the broker for each screen. Rates never span two connections, since a restart resets counts."""
     from jmsish.cli.top.view import Screen
 

@@ -63,10 +63,6 @@ def run_child(
         sys.exit(1)
     finally:
         link.finish(failure)
-        if sys.version_info < (3, 13):
-            # Exit as a main program does. multiprocessing would first wait for the processes of an executor, which
-            # only this call stops.
-            threading._shutdown()  # type: ignore[attr-defined]
 
 
 def _describe_failure(error: BaseException, has_loaded: bool) -> ProcessFailure:

@@ -38,7 +38,7 @@ class ChildProcess:
         context = multiprocessing.get_context("spawn")  # a fork would share the application's connections and locks
         try:
             self._activity: Any = context.RawArray("d", len(Activity._fields))
-        except (OSError, ImportError):  # without shared memory, the process gets a copy, and silence never kills it
+        except OSError, ImportError:  # without shared memory, the process gets a copy, and silence never kills it
             self._activity = list(Activity(longest_limit=math.inf))
         # A pipe for each direction, so that each has one reader. Wine cannot pass on a pipe that is not duplex.
         requests, self._requests = context.Pipe()

@@ -5,14 +5,12 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import jmsish
 from jmsish.app.signals import stop_on_hangup
 from jmsish.cli.errors import CommandError, UsageError
-
-if TYPE_CHECKING:
-    from jmsish.monitoring.snapshot import HealthSource
+lazy from jmsish.monitoring.snapshot import HealthSource
 
 Host = Callable[["Service"], AbstractContextManager[bool]]
 """Encloses the run of a service, for example to monitor it. It yields whether the service is still wanted."""

@@ -53,7 +53,7 @@ def build_pattern(payload: bytes, bare: int, result: Any) -> PrefixPattern | Non
     """
     try:
         return _build_pattern(payload, bare, result)
-    except (IndexError, struct_error):
+    except IndexError, struct_error:
         return None
 
 

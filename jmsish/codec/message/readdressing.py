@@ -35,5 +35,5 @@ def readdress(payload: bytes, old: Addressing, new: Addressing) -> bytes:
             properties[USER_ID] = None if new.user_id is None else new.user_id.encode()
         rest = payload[offset_after(payload, PROPERTIES, message.bare) :]
         return payload[: message.bare] + encode_described(PROPERTIES, encode(properties)) + rest
-    except (ValueError, MessageFormatError):  # An unreadable message is being moved as it is.
+    except ValueError, MessageFormatError:  # An unreadable message is being moved as it is.
         return payload

@@ -81,7 +81,7 @@ def read_settings() -> Settings:
 def _to_dict(value: Any, key: str) -> dict[str, Any]:
     try:
         return dict(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ImproperlyConfigured(f'JMSISH["{key}"] must be a dict, not {type(value).__name__}') from None
 
 

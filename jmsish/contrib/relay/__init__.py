@@ -8,9 +8,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Literal
-
-from typing_extensions import Self, Unpack
+from typing import Literal, Self, Unpack
 
 from jmsish._api.arguments import Duration, check_integer, to_positive_seconds
 from jmsish._util.harness import add_run, harnesses

@@ -16,13 +16,11 @@ from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from jmsish._util.time import monotonic
 from jmsish.contrib.storage import Deadlines, Storage
 from jmsish.sync.concurrency import Task
-
-_T = TypeVar("_T")
 
 _TOLERATED_HANGING_CALLS = 8
 _MAX_WAIT = 24 * 3600.0  # below threading.TIMEOUT_MAX on every platform
@@ -56,7 +54,7 @@ class Database:
         """Whether a call has succeeded on the current connection. This is safe to read from any thread."""
         return (connection := self._current) is not None and connection.has_answered
 
-    def call(self, queries: Callable[[Storage], _T]) -> _T:
+    def call[T](self, queries: Callable[[Storage], T]) -> T:
         """Run ``queries`` in the connection's thread, and return their result.
 
         Raises:
@@ -125,8 +123,8 @@ class _ConnectionThread:
         self._calls.put((partial(storage.connect, deadlines), self.login))
         self.task = Task(self._run, "jmsish relay database")
 
-    def submit(self, queries: Callable[[Storage], _T]) -> Future[_T]:
-        result: Future[_T] = Future()
+    def submit[T](self, queries: Callable[[Storage], T]) -> Future[T]:
+        result: Future[T] = Future()
         self._calls.put((partial(self._storage.run, partial(queries, self._storage)), result))
         return result
 

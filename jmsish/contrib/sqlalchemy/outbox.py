@@ -6,12 +6,11 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from types import EllipsisType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 
 from sqlalchemy import Connection, Engine, orm
 from sqlalchemy.orm import Session, scoped_session
 from sqlalchemy.pool import SingletonThreadPool, StaticPool
-from typing_extensions import Unpack
 
 from jmsish._api.arguments import Body, Duration, to_positive_seconds
 from jmsish.app.context import COMPLETED, SendOptions

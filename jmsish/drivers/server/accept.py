@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import find_spec
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 DESCRIPTOR_TARGET = 1 << 16
 """The file descriptor limit to request, which is more than a broker needs.
@@ -144,13 +144,11 @@ class PrioritySelector:
         self._main.close()
 
 
-G = TypeVar("G")
-
 MAX_PENDING = 4096
 MAX_PENDING_PER_HOST = 2048
 
 
-class PendingConnections(Generic[G]):
+class PendingConnections[G]:
     """Bounds the number of pending connections, in total and per host. A limit of 0 means unlimited.
 
     At the per-host limit, the new connection is rejected. At the total limit, it replaces the oldest connection of the

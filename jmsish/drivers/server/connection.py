@@ -343,7 +343,7 @@ class SocketOutlet:
             return
         try:
             size = self._socket.recv_into(self._reactor.buffer)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError as error:
             self._fail(error)

@@ -110,7 +110,7 @@ class Listener:
         self._reactor.refresh()
         try:
             accepted, address = self._socket.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+        except BlockingIOError, InterruptedError, ConnectionAbortedError:
             return
         except OSError as error:
             if not self._closed:

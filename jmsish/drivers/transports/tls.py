@@ -221,7 +221,7 @@ class TlsCodec:
         with self._lock:
             try:
                 self._ssl.unwrap()
-            except (ssl.SSLError, ValueError):
+            except ssl.SSLError, ValueError:
                 pass  # the peer has not replied yet, or the handshake never finished
 
     def take(self) -> bytes:

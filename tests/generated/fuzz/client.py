@@ -75,7 +75,7 @@ class ClientRun(Rig):
             return corrupt(self.rng, data)
         try:
             frames = [spec_of(frame) for frame in read(data)]
-        except (DecodeError, AssertionError, KeyError):
+        except DecodeError, AssertionError, KeyError:
             return data
         self.mutator.remember(frames)
         return b"".join(encode_frame(item, IssuedIds()) for item in self.mutator.mutate(frames))

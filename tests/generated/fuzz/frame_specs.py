@@ -156,14 +156,14 @@ def encode_field(value: Any, kind: Any, known: IssuedIds) -> bytes:
         return encode_any(value)
     try:
         return encode(kind(value))
-    except (TypeError, ValueError, AttributeError):
+    except TypeError, ValueError, AttributeError:
         return encode_any(value)  # A value of the wrong type is useful input too.
 
 
 def encode_any(value: Any) -> bytes:
     try:
         return encode(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return encode(repr(value))
 
 

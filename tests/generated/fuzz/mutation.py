@@ -241,7 +241,7 @@ def plain_value(rng: Random) -> Any:
         value = odd_value(rng)
     try:
         encode(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return value
 

@@ -134,7 +134,7 @@ class Case:
                 await asyncio.wait_for(work, self.waits[at])
             else:
                 await work
-        except (asyncio.CancelledError, asyncio.TimeoutError):
+        except TimeoutError, asyncio.CancelledError:
             if self.cancels[at] is None and self.waits[at] is None:
                 raise
         except jmsish.JMSError as error:
@@ -228,7 +228,7 @@ def settling(action: Callable[[Case], Awaitable[Any]], applies: bool) -> Call:
         batch = case.tracker.begin_settle()
         try:
             await action(case)
-        except (jmsish.IllegalStateError, jmsish.ConcurrencyError):
+        except jmsish.IllegalStateError, jmsish.ConcurrencyError:
             case.tracker.cancel_settle(batch) if not case.finished else case.tracker.finish_settle(batch, None)
             raise
         except BaseException:
@@ -262,7 +262,7 @@ async def send(case: Case, **arguments: Any) -> None:
     case.tracker.in_doubt.add(text)
     try:
         await case.producer.send(text, **arguments)
-    except (jmsish.IllegalStateError, jmsish.ConcurrencyError):
+    except jmsish.IllegalStateError, jmsish.ConcurrencyError:
         case.tracker.in_doubt.discard(text)
         case.tracker.removed.add(text)
         raise

@@ -11,9 +11,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 MAX_DELAY = 4
 """The longest delay of one step, in loop iterations."""
@@ -60,7 +58,7 @@ def owner_of(callback, args):
     return None
 
 
-def run_shuffled(seed: object, work: Callable[[], Coroutine[Any, Any, T]], delay_probability: float = 0.25) -> T:
+def run_shuffled[T](seed: object, work: Callable[[], Coroutine[Any, Any, T]], delay_probability: float = 0.25) -> T:
     """Run like `asyncio.run`, but fail if anything reaches the loop's exception handler."""
     errors: list[str] = []
     loop = ShuffledLoop(seed, delay_probability)

@@ -442,7 +442,7 @@ async def template_transaction(case, failover=False):
             outcomes.append(CONFIRMED)
         except jmsish.TransactionInDoubtError:
             outcomes.append(UNKNOWN)
-        except (jmsish.TransactionRolledBackError, ConnectionLostError):
+        except jmsish.TransactionRolledBackError, ConnectionLostError:
             outcomes.append(REFUSED)
         case.ledger.record_transaction(keys, outcomes[-1])
     _expect_few_failures(case, outcomes)

@@ -303,7 +303,7 @@ def start_as_pid_1(broker, tmp_path):
     prefix, processes = ["unshare", "--pid", "--fork", "--kill-child"], []
     try:
         subprocess.run([*prefix, "true"], check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("unshare cannot create a PID namespace here")
 
     def start(code, *arguments):

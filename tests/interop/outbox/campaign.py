@@ -82,7 +82,7 @@ class Campaign:
                 with closing(HTTPConnection("127.0.0.1", self.config.web_port, timeout=STALL_TIMEOUT)) as web:
                     web.request("POST", f"/{number}")
                     self.statuses[number] = web.getresponse().status
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 continue
 
     def fail_over(self):

@@ -7,11 +7,9 @@ import contextlib
 import importlib
 from collections.abc import Awaitable, Coroutine
 from importlib.util import find_spec
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
-
-T = TypeVar("T")
 
 TIMEOUT = 30.0
 
@@ -33,6 +31,6 @@ async def cancelled_after(iterations: int, call: Awaitable[Any]) -> Any:
     return None
 
 
-def run_on(loop: str, scenario: Coroutine[Any, Any, T]) -> T:
+def run_on[T](loop: str, scenario: Coroutine[Any, Any, T]) -> T:
     """Run a scenario on the event loop of the module `asyncio` or `uvloop`."""
     return importlib.import_module(loop).run(asyncio.wait_for(scenario, TIMEOUT))

@@ -10,9 +10,7 @@ import inspect
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from concurrent.futures import Future
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 TIMEOUT = 30.0
 """Seconds to wait for an expected event."""
@@ -29,7 +27,7 @@ RESOURCE_METHODS = ("close", "acknowledge", "delete", "send", "__enter__")
 """Objects with one of these methods need an adapter. Other values pass through unchanged."""
 
 
-def inline(coroutine: Coroutine[Any, Any, T]) -> T:
+def inline[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, without an event loop."""
     try:
         coroutine.send(None)
@@ -101,7 +99,7 @@ def sync_listener(listener: Callable[[Any], Coroutine[Any, Any, None]]) -> Calla
     return listen
 
 
-class Running(Generic[T]):
+class Running[T]:
     """Runs a coroutine in a new thread. Awaiting it blocks until it finishes."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T], name: str) -> None:

@@ -59,7 +59,7 @@ class LoopLog(Log):
             self._waiting.append(future)
             try:
                 await asyncio.wait_for(future, TIMEOUT)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 return condition()
             finally:
                 self._waiting.remove(future)

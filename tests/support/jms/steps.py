@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -18,8 +18,6 @@ from jmsish import AcknowledgeMode, aio
 from jmsish.broker.links.coordinator import ControlLink
 from tests.support.jms.api import Api, QueueObserver, SyncApi
 from tests.support.jms.blocking import TIMEOUT, Blocking, inline, unwrap, wrap
-
-T = TypeVar("T")
 
 MODES: dict[str, dict[str, Any]] = {
     "auto": {"acknowledge_mode": AcknowledgeMode.AUTO},
@@ -81,7 +79,7 @@ async def send(connection: aio.Connection, queue: str, sequence: str, **argument
     await session.close()
 
 
-async def result_or_error(call: Awaitable[T]) -> T | jmsish.JMSError:
+async def result_or_error[T](call: Awaitable[T]) -> T | jmsish.JMSError:
     """Return the result of the call, or the JMSError that it raises."""
     try:
         return await call
@@ -126,7 +124,7 @@ async def connect_timeout_error(api: Api, url: str, expected: str, **options: An
     raise AssertionError(f"{expected!r} is not in {error}")
 
 
-async def retry_until_free(call: Callable[[], Coroutine[Any, Any, T]], api: Api) -> T:
+async def retry_until_free[T](call: Callable[[], Coroutine[Any, Any, T]], api: Api) -> T:
     """Retry a call until the running listener has released the session."""
     while True:
         try:

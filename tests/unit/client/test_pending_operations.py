@@ -34,7 +34,7 @@ def finish(waiting: Any) -> None:
             steps = waiting.operation
             waiting, _ = steps.throw(error) if error is not None else steps.send(waiting.result())
             waiting.operation = steps
-    except (JMSError, StopIteration):
+    except JMSError, StopIteration:
         return
 
 

@@ -365,7 +365,7 @@ def try_decode(data: bytes) -> Any:
         for name in ("message_id", "correlation_id", "type", "timestamp", "priority", "delivery_mode"):
             getattr(message, f"jms_{name}")
         return message
-    except (MessageFormatError, ValueError):
+    except MessageFormatError, ValueError:
         return None
 
 

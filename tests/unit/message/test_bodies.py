@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import enum
 import math
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any
 from uuid import UUID
@@ -126,7 +126,7 @@ JMS_VALUES = [
 AMQP_ONLY = [
     ((1, 2), [1, 2]),
     (MappingProxyType({"a": 1}), {"a": 1}),
-    (datetime(1970, 1, 1, 0, 0, 1, tzinfo=timezone.utc), Timestamp(1000)),
+    (datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC), Timestamp(1000)),
     (UUID(int=5), UUID(int=5)),
     (UInt(5), UInt(5)),
     (Symbol("s"), Symbol("s")),

@@ -140,7 +140,7 @@ class ArtemisAdmin(QueueAdmin):
         """Return whether an address is multicast only. If the user may not list addresses, judge by its queues."""
         try:
             rows = yield from self._list("listAddresses", "name", address)
-        except (_OperationFailed, JMSSecurityError):
+        except _OperationFailed, JMSSecurityError:
             return has_subscriptions
         # Artemis 2.40 writes the list without quotation marks.
         return any(row.get("routingTypes") in ('["MULTICAST"]', "[MULTICAST]") for row in rows)
@@ -226,7 +226,7 @@ class ArtemisAdmin(QueueAdmin):
         if self._anycast_prefixes is None:
             try:
                 self._anycast_prefixes = yield from self._read_anycast_prefixes()
-            except (_OperationFailed, JMSSecurityError, KeyError, TypeError, ValueError):
+            except _OperationFailed, JMSSecurityError, KeyError, TypeError, ValueError:
                 return name
         for prefix in self._anycast_prefixes:
             if name.startswith(prefix) and (short := name.removeprefix(prefix)):

@@ -99,7 +99,7 @@ class QueueManager:
         """
         try:
             return (yield from self.describe(name, waits=False))
-        except (ResourceAlarm, JMSSecurityError):
+        except ResourceAlarm, JMSSecurityError:
             return UNDESCRIBED if (yield from self._exists(name)) else None
 
     def describe(self, name: str, *, waits: bool = True, needs: str = "read") -> Procedure[QueueDescription | None]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING
 
 from jmsish.client import links
 from jmsish.client.connection_session import ConnectionSession, ControlLink
@@ -32,9 +31,7 @@ from jmsish.destination import Queue, wire_name
 from jmsish.engine.delivery import Delivery
 from jmsish.engine.link import Link
 from jmsish.errors import InvalidDestinationError, JMSError, OperationTimeoutError, UnsupportedFeatureError
-
-if TYPE_CHECKING:
-    from jmsish.client.connection import ClientConnection
+lazy from jmsish.client.connection import ClientConnection
 
 MAX_FETCH = 64
 _COUNT_ATTEMPTS = 20

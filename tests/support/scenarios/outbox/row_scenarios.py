@@ -31,7 +31,7 @@ class Article(Base, table=True):
     changed: str | None = Field(None, sa_column_kwargs={"server_default": "no", "onupdate": text("'yes'")})
     cost: int = 7
     box_id: int | None = Field(None, foreign_key="article.id")
-    contents: list["Article"] = Relationship()
+    contents: list[Article] = Relationship()
 
 
 def send(value):

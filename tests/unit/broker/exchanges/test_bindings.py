@@ -529,7 +529,7 @@ class ModelChecker:
         binding = self.to_binding(exchange, item)
         try:
             changes.add(binding, replace=replace)
-        except (ValueError, InvalidDestinationError):
+        except ValueError, InvalidDestinationError:
             assert not self.may_add(binding, {} if replace else self.model.bound)
             return
         changes.commit()
@@ -550,7 +550,7 @@ class ModelChecker:
         try:
             self.exchanges[exchange].rebind([self.to_binding(exchange, each) for each in add],
                                             [self.to_binding(exchange, each) for each in remove])  # fmt: skip
-        except (ValueError, InvalidDestinationError):
+        except ValueError, InvalidDestinationError:
             assert not legal and self.exchanges[exchange].table is table
             return
         assert legal
