@@ -70,9 +70,9 @@ def test_coroutine_returned_by_async_listener_is_not_acknowledged(broker):
     assert asyncio.run(main()).body == "order"
 
 
-def test_failing_transacted_listener_warns(connection, next_warning):
+def test_failing_transacted_listener_is_retried(connection, next_warning):
     connection.create_session(transacted=True).create_consumer(WORK).listener = lambda _: 1 / 0
-    assert "rollback()" in next_warning()
+    assert "failed 4 times in a row" in next_warning()
 
 
 def test_connection_loss_without_exception_listener_warns(broker, connection, next_warning):

@@ -367,12 +367,12 @@ async def test_listener_error_redelivers_in_auto_modes(api: Api, mode: str) -> N
 
 
 @pytest.mark.parametrize("mode", ["client", "transacted"])
-async def test_listener_error_continues_in_explicit_modes(api: Api, mode: str) -> None:
+async def test_listener_error_redelivers_in_explicit_modes(api: Api, mode: str) -> None:
     env, log = await start_failing_listener(api, mode, "a b")
-    assert await log.wait_for_count(2) == ["a", "b"]
+    assert await log.wait_for_count(3) == ["a", "a[R2]", "b"]
     await env.connection.close()
     other = await env.another("auto")
-    await expect(await other.consumer(), redelivered("a b") + " none")
+    await expect(await other.consumer(), "a[R3] b[R2] none")
 
 
 @pytest.mark.parametrize("mode", ["auto", "client"])

@@ -100,26 +100,24 @@ async def test_error_redelivers_immediately_in_auto_modes(api: Api, mode: str) -
     assert env.queue.depth == 0
 
 
-@pytest.mark.parametrize("mode", ["transacted", "client"])
-async def test_error_defers_redelivery_in_explicit_modes(api: Api, mode: str) -> None:
+@pytest.mark.parametrize(("mode", "calls"), [("transacted", "a b a[R2] b[R2] c"), ("client", "a b b[R2] c")])
+async def test_error_redelivers_at_once_in_explicit_modes(api: Api, mode: str, calls: str) -> None:
     env = await create_env(api, mode, "a b c", start=False)
-    log = api.log()
+    log, expected = api.log(), [*calls.split(), "settled"]
 
     async def on_message(message: Any) -> None:
         log.add(describe(message))
-        if describe(message) == "a":
-            raise ValueError("the first a is refused")
-        if describe(message) == "c":
-            await env.rollback_or_recover()
-        elif message.body == "c":
+        if describe(message) == "b":
+            raise ValueError("the first b is refused")
+        if message.body == "c":
             await env.settle(message)
             log.add("settled")
 
     (await env.consumer()).listener = on_message
     await env.connection.start()
-    assert await log.wait_for_count(7) == "a b c a[R2] b[R2] c[R2] settled".split()
+    assert await log.wait_for_count(len(expected)) == expected
     await env.connection.close()
-    assert len(log.items) == 7
+    assert log.items == expected
     assert env.queue.depth == 0
 
 
@@ -130,18 +128,18 @@ async def test_close_after_error_counts_each_message_once(api: Api, mode: str) -
 
     async def on_message(message: Any) -> None:
         log.add(describe(message))
-        if message.body == "a":
-            raise ValueError("a is refused")
+        if describe(message) == "a":
+            raise ValueError("the first a is refused")
 
     (await env.consumer()).listener = on_message
     await env.connection.start()
-    await log.wait_for_count(3)
+    await log.wait_for_count(4)
     await api.round_trips(3)
     await env.connection.close()
-    assert log.items == "a b c".split()
+    assert log.items == "a a[R2] b c".split()
     await env.queue.assert_depth(3, acquired=0)
     other = await env.another("auto")
-    await expect(await other.consumer(), redelivered("a b c") + " none")
+    await expect(await other.consumer(), "a[R3] b[R2] c[R2] none")
 
 
 @pytest.mark.parametrize("mode", ["auto", "transacted"])
