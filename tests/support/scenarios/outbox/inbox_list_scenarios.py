@@ -262,16 +262,16 @@ class ListScenarios:
         health, calls = store(project, broker, "abcd", once(roll_back))
         assert (calls, health.failures, project.effects, project.waiting) == ("abcd ab cd", 0, list("abcd"), 4)
 
-    def test_rollback_of_the_session_undoes_the_changes_of_the_whole_list(self, project, broker):
+    def test_rollback_of_the_session_halves_the_list(self, project, broker):
         if not isinstance(project, SQLAlchemyProject):
             pytest.skip("Django allows no rollback inside atomic")
 
         def start_again(names, context):
-            context.state["db"].rollback()
-            project.add_effect(context, "kept")
+            if "c" in names:
+                context.state["db"].rollback()
 
-        assert store(project, broker, "abc", start_again)[1] == "abc"
-        assert (project.effects, len(read_keys(project))) == (["kept"], 3)
+        store(project, broker, "abc", start_again)
+        assert (sorted(project.effects), len(read_keys(project))) == (["a", "b"], 3)
 
     def test_sends_inherit_nothing_from_any_replayed_message(self, project, broker):
         def fail(names, context):
