@@ -79,15 +79,12 @@ async def test_broker_moves_message_to_expiry_address_on_time(api: Api) -> None:
 
 async def test_delivery_delay_with_time_to_live(api: Api) -> None:
     env, clock = await env_with_clock(api)
-    await send(env, "m1", time_to_live=10, delivery_delay=20)
     await send(env, "m2", time_to_live=30, delivery_delay=20)
     consumer = await env.consumer()
     clock.advance(19)
     await expect(consumer, "none")
     clock.advance(2)
-    received = await receive_all(consumer)
-    # m1 depends on whether the time to live counts from the send or from the end of the delay. m2 does not.
-    assert received in (["m2"], ["m1", "m2"])
+    assert await receive_all(consumer) == ["m2"]
     clock.advance(100)
     await env.queue.wait_for_depth(0)
 

@@ -648,12 +648,13 @@ async def test_delay_outlives_producer_and_consumers(api: Api) -> None:
     await expect(consumer, "m1 none")
 
 
-async def test_delayed_message_can_expire_before_it_is_due(api: Api) -> None:
+async def test_send_that_would_expire_before_it_is_due_is_refused(api: Api) -> None:
     clock = VirtualClock()
     api.start_broker(clock=clock)
     env = await create_env(api, "auto", clock=clock)
     producer = await env.session.create_producer(env.destination)
-    await producer.send("m1", delivery_delay=100, time_to_live=50)
+    with pytest.raises(ValueError, match="expire before it is due"):
+        await producer.send("m1", delivery_delay=100, time_to_live=50)
     await producer.send("m2", delivery_delay=100, time_to_live=500)
     consumer = await env.consumer()
     clock.advance(101)
