@@ -68,6 +68,13 @@ def is_exchange(connection: jmsish.Connection, producer: jmsish.MessageProducer)
     return isinstance(granted, Target) and jmsish.Queue.capability not in granted.capabilities
 
 
+def discards_unroutable(producer: jmsish.MessageProducer) -> bool:
+    """Return whether the broker's attach says that the target discards what it cannot route, as Broker-J's does."""
+    link = producer._core.link
+    granted = None if link is None else link.remote_target
+    return isinstance(granted, Target) and "DISCARD_UNROUTABLE" in granted.capabilities
+
+
 def is_malformed(message: jmsish.Message) -> bool:
     """Return whether a message stands for one that could not be decoded."""
     return message._source is None

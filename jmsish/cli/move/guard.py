@@ -8,7 +8,7 @@ from __future__ import annotations
 import jmsish
 from jmsish.cli.artemis import NoAnswerError, RouteGuard
 from jmsish.cli.errors import CommandError
-from jmsish.cli.move.client import is_exchange
+from jmsish.cli.move.client import discards_unroutable, is_exchange
 from jmsish.client.links import MandatoryTopic
 from jmsish.client.vendors import vendor_of
 from jmsish.options import ConnectionTarget
@@ -40,6 +40,8 @@ class TargetGuard(RouteGuard):
                     f"{target.name!r} is an exchange, which may discard a message that it cannot route: "
                     f"give 'topic://{target.name}' as TO; {_ADVICE}"
                 )
+            if discards_unroutable(producer):
+                raise CommandError(f"{target.name!r} is an exchange that discards what it cannot route; {_ADVICE}")
         elif (risk := self._find_risk(target)) is not None:
             raise CommandError(f"cannot move to {target}: {risk}; {_ADVICE}")
 
