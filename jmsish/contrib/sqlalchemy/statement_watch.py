@@ -88,6 +88,8 @@ def _is_idle(driver: Any) -> bool:
     """Return whether the server's last answer said that no transaction is open. MySQL's errors do not say."""
     if hasattr(getattr(driver, "info", None), "transaction_status"):  # psycopg
         return bool(driver.info.transaction_status == 0)
+    if isinstance(status := getattr(driver, "server_status", None), int):  # PyMySQL
+        return not status & 1  # SERVER_STATUS_IN_TRANS
     return getattr(driver, "in_transaction", None) is False  # SQLite
 
 
