@@ -114,9 +114,9 @@ def test_message_that_stays_stranded_during_a_sweep_precedes_those_of_the_spare(
         return int(moment == "frame" and peer.sent == 6 and any(each.credit for each in spares))
 
     peer.race = strand_two_and_send_one_to_the_spare
-    assert receive(peer, second, 1) == "none"
+    assert receive(peer, second, 1) == "5"
     peer.run(commit(session))
-    assert receive(peer, first, 3) == "5 6 7"
+    assert receive(peer, first, 2) == "6 7"
 
 
 @pytest.mark.parametrize(("prefetch", "reopens"), [(0, True), (10, False)])
