@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import io
 import os
+import stat
 import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -37,6 +39,14 @@ def input_name(path: str) -> str:
 def open_input(path: str) -> AbstractContextManager[IO[bytes]]:
     """Open a file for binary reading; "-" means standard input."""
     return _blocking(sys.stdin.buffer) if path == "-" else open(path, "rb")
+
+
+def can_read_twice(stream: IO[bytes]) -> bool:
+    """Return whether the input is a regular file or in memory. A terminal or pipe can claim to be seekable."""
+    try:
+        return stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
+    except OSError:
+        return isinstance(stream, io.BytesIO)
 
 
 @contextmanager
