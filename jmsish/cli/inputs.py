@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from typing import IO
 
-from jmsish._util.textio import FileTooLargeError, LineTooLongError, TextError, read_lines
+from jmsish._util.textio import ByteOrderError, FileTooLargeError, LineTooLongError, TextError, read_lines
 from jmsish.cli.errors import CommandError
 
 
@@ -77,4 +77,5 @@ def explaining_errors(path: str, size_advice: str) -> Iterator[None]:
     except (FileTooLargeError, LineTooLongError) as error:
         raise CommandError(f"{input_name(path)}: {error}; {size_advice}") from error
     except TextError as error:
-        raise CommandError(f"{input_name(path)}: {error}, or name its encoding with --encoding") from error
+        advice = " as --encoding" if isinstance(error, ByteOrderError) else ", or name its encoding with --encoding"
+        raise CommandError(f"{input_name(path)}: {error}{advice}") from error
