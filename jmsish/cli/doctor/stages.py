@@ -16,7 +16,7 @@ from jmsish.codec.frames import SASL_FRAME, SASL_HEADER, read_descriptor
 from jmsish.codec.performatives import decode_list
 from jmsish.drivers.transports.proxy import ProxyFailure, ProxyTunnel
 from jmsish.drivers.transports.tcp import resolve_host
-from jmsish.drivers.transports.tls import describe_tls_error
+from jmsish.drivers.transports.tls import STRICT_ADVICE, STRICT_FAILURES, describe_tls_error
 from jmsish.drivers.transports.websocket import WebSocketCodec, WebSocketFailure
 from jmsish.drivers.waiting import call_interruptibly
 from jmsish.options import ConnectionTarget
@@ -206,6 +206,8 @@ class ConnectionProbe:
                 f"the certificate's issuer is not trusted ({error.verify_message})",
                 "pass the CA certificate, or the self-signed certificate itself, as --ca FILE",
             )
+        if error.verify_code in STRICT_FAILURES:
+            return StageError(f"certificate verification failed: {error.verify_message}", STRICT_ADVICE)
         return StageError(f"certificate verification failed: {error.verify_message}")
 
     def _certificate_names(self) -> list[str]:

@@ -18,6 +18,13 @@ from jmsish.drivers.piped_files import as_regular_file
 ALPN: Final = "amqp"
 """The protocol name negotiated by ALPN (RFC 7301), which lets one port serve several protocols."""
 
+STRICT_FAILURES: Final = frozenset({78, *range(80, 94)})
+"""The values of ``X509_V_ERR_*`` that OpenSSL reports only under ``VERIFY_X509_STRICT``."""
+STRICT_ADVICE: Final = (
+    "only Python's strict X.509 check refuses that: reissue the certificate, pass the CA's file as tls_ca (--ca), or "
+    "clear ssl.VERIFY_X509_STRICT in the verify_flags of your own ssl_context"
+)
+
 
 def client_context(
     *,
@@ -33,6 +40,9 @@ def client_context(
     with _file_errors("tls_ca", ca), as_regular_file(ca) if ca else nullcontext(ca) as ca_file:
         context = ssl.create_default_context(cafile=ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if ca:
+        # Python 3.13 turned this on. It refuses the CAs that keytool and `openssl req` create by default.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if alpn:
         context.set_alpn_protocols([ALPN])
     if not verify or not verify_host:
@@ -251,7 +261,8 @@ def describe_tls_error(error: ssl.SSLError, first: bytes) -> str:
     if first and first[0] not in (0x14, 0x15, 0x16, 0x17):  # the content types of TLS records (RFC 8446, 5.1)
         return "the peer does not speak TLS"
     if isinstance(error, ssl.SSLCertVerificationError):
-        return f"the certificate was not accepted: {error.verify_message}"
+        advice = f"; {STRICT_ADVICE}" if error.verify_code in STRICT_FAILURES else ""
+        return f"the certificate was not accepted: {error.verify_message}{advice}"
     _, alert, detail = (error.reason or "").partition("_ALERT_")
     if alert:
         text = detail.replace("_", " ").lower()
