@@ -17,9 +17,12 @@ Without acknowledgements, a requeue keeps all messages
 A message that follows the end of its link is dropped, and counted if that loses it
     AUTO max_message_size=100; open; send size=200 + send size=200 + send settled=True
     -> reported JMSError, warning: discarded 1 unfinished...; show -> <consumer of queue://q failed 0 unread>
-A failed consumer reports once, and keeps only the received and the oversized delivery
-    CLIENT max_message_size=2100 stream_threshold=100; open; send; receive; send;
-    send size=3000 + take_back + send + begin_body -> reported JMSError; check_input -> flowing; count deliveries -> 2
+A failed consumer reports once, and keeps only the oversized delivery
+    CLIENT max_message_size=2100 stream_threshold=100; open;
+    send size=3000 + take_back + send + begin_body -> reported JMSError; check_input -> flowing; count deliveries -> 1
+A consumer fails at an oversized message only when the earlier ones are finished, and delivers no later one
+    CLIENT max_message_size=2100 stream_threshold=100; open; send + send size=3000 + send + begin_body; receive -> m1;
+    poll -> None; check_input -> flowing; acknowledge -> reported JMSError => accepted 0, detach
 A message that reaches a closed consumer is released, or else counted
     CLIENT; open; hold; send; receive; ignore drains; close; wait 10 -> OperationTimeoutError; send => released 1;
     send settled=True -> warning: discarded 1 unfinished...; show -> <consumer of queue://q closed 0 unread>

@@ -107,6 +107,8 @@ def replay(chunks):
 def check_consumer(consumer, record):
     """Check a consumer whose link is attached."""
     session, link = consumer.session, consumer.link
+    if consumer.is_blocked:
+        return  # Its detach returns the oversized message and all later ones.
     owed = list(record.unsettled.values()).count(link.name)
     known = consumer.unsettled + sum(not delivery.remote_settled for delivery in consumer.buffer)
     is_arriving = link.current is not None
