@@ -9,7 +9,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tarfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,21 +22,20 @@ def _read_rabbitmq_version(home: str) -> str:
 
 RHEA = "rhea@3.0.5"
 WS = "ws@8.23.4"
-QPID_JMS = "2.10.0"
-ARTEMIS = os.environ.get("JMSISH_ARTEMIS") or "2.56.0"
-BROKER_J = os.environ.get("JMSISH_BROKER_J") or "10.1.0"
-CLASSIC = os.environ.get("JMSISH_CLASSIC") or "6.1.6"
+QPID_JMS = "2.11.0"
+ARTEMIS = os.environ.get("JMSISH_ARTEMIS") or "2.58.0"
+BROKER_J = os.environ.get("JMSISH_BROKER_J") or "10.1.1"
+CLASSIC = os.environ.get("JMSISH_CLASSIC") or "6.4.1"
 RABBITMQ_HOME = os.environ.get("JMSISH_RABBITMQ_HOME")
 RABBITMQ = _read_rabbitmq_version(RABBITMQ_HOME) if RABBITMQ_HOME else os.environ.get("JMSISH_RABBITMQ") or "4.2.5"
 OTHER_RELEASES = any(
     os.environ.get(f"JMSISH_{name}") for name in ("ARTEMIS", "BROKER_J", "CLASSIC", "RABBITMQ", "RABBITMQ_HOME")
 )
-# Maven mirrors can lack parts of the newest releases, so these parts come from earlier ones.
+# Maven mirrors can lack the archive of the newest Artemis, so its server's libraries go into an earlier one.
 ARTEMIS_DISTRIBUTION = {"2.58.0": "2.56.0"}.get(ARTEMIS, ARTEMIS)
-KAHADB = {"6.4.0": "6.3.3"}.get(CLASSIC, CLASSIC)
-SPRING = "7.1.0"
+SPRING = "7.1.1"
 GO_AMQP = "github.com/Azure/go-amqp"
-GO_AMQP_VERSION = "v1.7.0"
+GO_AMQP_VERSION = "v1.8.0"
 
 POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
@@ -48,13 +46,14 @@ POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
 </project>
 """
 DEPENDENCY = "    <dependency><groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version></dependency>"
-NO_LOGGING = "org.slf4j:slf4j-nop:2.0.17"
-QPID_JMS_JAVAX = "1.13.0"
+NO_LOGGING = "org.slf4j:slf4j-nop:2.0.20"
+QPID_JMS_JAVAX = "1.17.0"
 """The Qpid JMS release for JORAM, which needs the javax.jms package."""
 
 JVM_OPTIONS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx512m"]
 """Favour start-up time over throughput."""
 JAVA = ["java", *JVM_OPTIONS]
+JAVAC_OPTIONS = ["--release", "25", "-nowarn", "-Xlint:none"]
 
 
 class Missing(Exception):
@@ -109,7 +108,7 @@ def kerberos(name: str) -> str:
 
 
 def rhea() -> Path:
-    """Install rhea and ws (Node has no WebSocket before version 22), and return the value for NODE_PATH."""
+    """Install rhea and ws, since Node.js has no WebSocket server, and return the value for NODE_PATH."""
     program("node", "rhea")
     npm = program("npm", "rhea")
     with _locked_cache(RHEA) as folder:
@@ -130,8 +129,8 @@ def spring(source: Path) -> str:
     artifacts = [
         f"org.springframework:spring-jms:{SPRING}",
         f"org.springframework:spring-context:{SPRING}",
-        "com.fasterxml.jackson.core:jackson-databind:2.23.0",
-        "org.apache.artemis:artemis-jakarta-client:2.56.0",
+        "com.fasterxml.jackson.core:jackson-databind:2.23.1",
+        "org.apache.artemis:artemis-jakarta-client:2.58.0",
         f"org.apache.qpid:qpid-jms-client:{QPID_JMS}",
         NO_LOGGING,
     ]
@@ -144,7 +143,7 @@ def joram(source: Path) -> str:
         "org.fusesource.joram-jms-tests:joram-jms-tests:1.0",
         f"org.apache.qpid:qpid-jms-client:{QPID_JMS_JAVAX}",
     ]
-    artifacts += ["org.junit.platform:junit-platform-console:1.11.4", "org.junit.vintage:junit-vintage-engine:5.11.4"]
+    artifacts += ["org.junit.platform:junit-platform-console:6.1.3", "org.junit.vintage:junit-vintage-engine:6.1.3"]
     artifacts += [NO_LOGGING]
     return _java("joram-jms-tests-1.0", artifacts, source)
 
@@ -164,7 +163,7 @@ def _java(name: str, artifacts: list[str], source: Path) -> str:
         if not classes.exists():
             partial = classes.with_suffix(".partial")
             shutil.rmtree(partial, ignore_errors=True)
-            _run([javac, "-nowarn", "-Xlint:none", "-cp", path, "-d", str(partial), str(source.resolve())], folder)
+            _run([javac, *JAVAC_OPTIONS, "-cp", path, "-d", str(partial), str(source.resolve())], folder)
             partial.rename(classes)
     return os.pathsep.join([str(classes), path])
 
@@ -218,15 +217,9 @@ def _distribution(name: str, artifact: str, root: str, adapt: Callable[[Path], N
             shutil.rmtree(partial, ignore_errors=True)
             _maven(folder, "dependency:copy", f"-Dartifact={artifact}:bin", f"-DoutputDirectory={partial}")
             (archive,) = partial.iterdir()
-            if archive.suffix == ".zip":
-                shutil.unpack_archive(archive, partial)
-                for script in (partial / root / "bin").iterdir():
-                    script.chmod(0o755)
-            else:
-                with tarfile.open(archive) as packed:
-                    # Early Python 3.10 and 3.11 have no extraction filters. Maven has verified the checksum.
-                    packed.extraction_filter = getattr(tarfile, "data_filter", lambda member, path: member)
-                    packed.extractall(partial)
+            shutil.unpack_archive(archive, partial)
+            for script in (partial / root / "bin").iterdir():
+                script.chmod(0o755)  # A zip file loses the permissions.
             if adapt is not None:
                 adapt(partial / root)
             home.parent.mkdir(exist_ok=True)
@@ -237,10 +230,8 @@ def _distribution(name: str, artifact: str, root: str, adapt: Callable[[Path], N
 
 def classic(source: Path) -> str:
     """Compile `source` against ActiveMQ Classic and return the class path."""
-    versions = dict.fromkeys(("activemq-broker", "activemq-amqp"), CLASSIC) | {"activemq-kahadb-store": KAHADB}
-    # Only two classes of principals are used from this, so one release serves all of version 6.
-    versions["activemq-jaas"] = CLASSIC if _release(CLASSIC) < (6,) else "6.1.6"
-    artifacts = [f"org.apache.activemq:{name}:{version}" for name, version in versions.items()]
+    modules = ("broker", "amqp", "kahadb-store", "jaas")
+    artifacts = [f"org.apache.activemq:activemq-{name}:{CLASSIC}" for name in modules]
     return _java(f"activemq-{CLASSIC}", [*artifacts, NO_LOGGING], source)
 
 
@@ -287,7 +278,7 @@ def go_amqp() -> Path:
     with _locked_cache(f"go-amqp-{GO_AMQP_VERSION}") as folder:
         tests = folder / "go-amqp.test"
         if not tests.exists():
-            (folder / "go.mod").write_text("module interop\n")
+            (folder / "go.mod").write_text("module interop\n\ngo 1.27\n")
             partial = folder / "partial.test"
             _run([go, "get", "-t", f"{GO_AMQP}@{GO_AMQP_VERSION}"], folder)
             _run([go, "test", "-c", "-o", str(partial), GO_AMQP], folder)

@@ -69,7 +69,7 @@ def list_rows():
 def check_route(server, route, mode, restarts=False):
     known = RABBITMQ if server.profile == "rabbitmq" else []
     if server.profile == "activemq" and server.is_recommended:
-        known = CLASSIC_TRANSFORMER + (CLASSIC_6_4_TRANSFORMER if fetch.CLASSIC == "6.4.0" else [])
+        known = CLASSIC_TRANSFORMER + (CLASSIC_6_4_TRANSFORMER if fetch.CLASSIC.startswith("6.4.") else [])
     patterns = [
         each.cases
         for each in known
