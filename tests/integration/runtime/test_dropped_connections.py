@@ -14,9 +14,9 @@ from tests.support.simulated import Node, count_alive, settle, simulated
 
 pytestmark = pytest.mark.usefixtures("_frozen_heap")
 
-# Like uWSGI, this forks without Python's hooks, and the child then exits normally.
-FORK_WITHOUT_HOOKS = """
-import asyncio, ctypes, os, sys
+# The child exits normally. Like uWSGI, the C library forks without Python's hooks.
+FORK = """
+import asyncio, ctypes, os, sys, warnings
 import jmsish, jmsish.aio
 
 sys.setswitchinterval(1000)  # A thread that asks for the GIL during the fork would be awaited for ever in the child.
@@ -25,7 +25,8 @@ if sys.argv[2] == "aio":
 else:
     template, run = jmsish.JMSTemplate(sys.argv[1]), lambda result: result
 run(template.send("orders", "before"))
-if ctypes.PyDLL(None).fork():
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
+if (os if sys.argv[3] == "with hooks" else ctypes.PyDLL(None)).fork():
     os.wait()
     run(template.send("orders", "after"))
 """
@@ -58,9 +59,19 @@ async def test_lost_asyncio_connection_is_freed():
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="calls fork in the C library")
 @pytest.mark.parametrize("api", ["sync", "aio"])
-def test_child_that_skipped_the_fork_hooks_leaves_the_connection_alone(api):
+@pytest.mark.parametrize("fork", ["with hooks", "without hooks"])
+def test_forked_child_leaves_the_connection_alone(api, fork):
     with jmsish.EmbeddedBroker() as broker:
-        command = [sys.executable, "-c", FORK_WITHOUT_HOOKS, broker.listen().url, api]
+        command = [sys.executable, "-c", FORK, broker.listen().url, api, fork]
         result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
         assert (result.returncode, result.stderr) == (0, "")
         assert take_bodies(broker.url, "orders", 2) == ["before", "after"]
+
+
+def test_connection_that_is_left_open_on_a_stopped_loop_is_closed_quietly():
+    with jmsish.EmbeddedBroker() as broker:
+        program = "import asyncio, sys, jmsish; jms = jmsish.aio.JMSTemplate(sys.argv[1]);"
+        program += "asyncio.new_event_loop().run_until_complete(jms.send('orders', 'lamp'))"
+        command = [sys.executable, "-c", program, broker.listen().url]
+        result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
+        assert (result.returncode, result.stderr) == (0, "")
