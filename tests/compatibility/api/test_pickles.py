@@ -59,13 +59,21 @@ def test_loading_needs_no_prior_import(record):
     assert output.strip() == b"00ff"
 
 
+def test_stored_pickles_load_when_all_imports_are_lazy(record):
+    program = "import ast, pickle; print(len([pickle.loads(data) for data in ast.literal_eval(input())]))"
+    # A pickle that names a removed module goes first, before another can load that module's stand-in.
+    removed = [name.encode() for name in _pickling._REMOVED_MODULES]
+    pickles = sorted((data for data, _ in record.values()), key=lambda data: not any(name in data for name in removed))
+    command = [sys.executable, "-X", "lazy_imports=all", "-c", program]
+    assert int(subprocess.check_output(command, input=repr(pickles), text=True)) == len(record)
+
+
 def test_new_pickles_name_only_stable_modules():
     modules = set()
 
     class Recorder(pickle.Unpickler):
         def find_class(self, module, name):
-            if (module, name) != ("builtins", "getattr"):  # Python 3.11.2 pickles enum members with it
-                modules.add(module)
+            modules.add(module)
             return super().find_class(module, name)
 
     for name, value in samples():
