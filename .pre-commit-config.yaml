@@ -20,3 +20,9 @@ repos:
         language: system
         files: ^(jmsish/(aio|sync|otel)/|tests/support/generate_sync\.py$)
         pass_filenames: false
+      - id: manual-tables
+        name: the manual's generated tables are current
+        entry: python docs/generate_docs.py --check
+        language: system
+        files: ^(docs/|jmsish/(broker/config|options|profiles)/)
+        pass_filenames: false
