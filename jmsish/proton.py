@@ -1,7 +1,6 @@
 """Convert messages to and from ``proton.Message``, to migrate a Qpid Proton application piece by piece.
 
-This module works with either engine. It needs python-qpid-proton 0.37 or later, from the ``proton`` extra or from the
-operating system.
+This module works with either engine. It needs the ``proton`` extra.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Variants of contextlib's decorators, for blocks that enclose the application's code.
 
-Since Python 3.11, the originals assign to the ``__traceback__`` of a passing exception. If that is a frozen dataclass,
-the caller gets a ``FrozenInstanceError`` in its place. These may go once contextlib no longer does so.
+The originals assign to the ``__traceback__`` of a passing exception. If that is a frozen dataclass, the caller
+gets a ``FrozenInstanceError`` in its place. These may go once contextlib no longer does so.
 """
 
 from __future__ import annotations

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import logging
 from typing import Protocol
+from weakref import WeakSet
 
 from jmsish._util.process import in_child
-from jmsish._util.weak_registry import WeakRegistry
 
 
 class ForkAware(Protocol):
@@ -19,10 +19,10 @@ class ForkAware(Protocol):
     def disown(self) -> None: ...
 
 
-brokers: WeakRegistry[ForkAware] = WeakRegistry()
+brokers: WeakSet[ForkAware] = WeakSet()
 """The broker-side objects to disable after a fork: brokers, their drivers and their I/O loops."""
 
-clients: WeakRegistry[ForkAware] = WeakRegistry()
+clients: WeakSet[ForkAware] = WeakSet()
 """Client drivers. They are disabled last, because closing a ``vm://`` pipe would run a broker that is still enabled."""
 
 

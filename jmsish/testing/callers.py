@@ -55,7 +55,7 @@ class OwnCallers:
         return caller in self._callers or (name is not None and name == self.function_name)
 
     def add_current(self) -> None:
-        # Before Python 3.12, wait_for() moves the test's call into a new task.
+        # The test may have moved this call into a new task, with gather() or shield().
         self._callers |= {find_caller(), last_receiver.get()}
 
     def add_waiter(self, is_blocking: bool) -> None:

@@ -1,4 +1,5 @@
 import pytest
+import trustme
 
 import jmsish
 from jmsish.testing import VirtualClock
@@ -12,8 +13,6 @@ def connection(broker):
 
 @pytest.fixture(scope="module")
 def authority():
-    import trustme  # The tests on the distribution's Proton run without it.
-
     return trustme.CA()
 
 

@@ -9,10 +9,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from typing import Protocol
+from weakref import WeakSet
 
 from jmsish._util.process import at_exit, in_child
 from jmsish._util.time import monotonic
-from jmsish._util.weak_registry import WeakRegistry
 
 _log = logging.getLogger("jmsish.client")
 
@@ -30,7 +30,7 @@ class ClientDriver(Protocol):
         """Wait up to ``timeout`` seconds for that close, and log a warning if it does not finish."""
 
 
-open_drivers: WeakRegistry[ClientDriver] = WeakRegistry()
+open_drivers: WeakSet[ClientDriver] = WeakSet()
 
 #: Functions to call at exit while the connections are still open.
 before_close: list[Callable[[], None]] = []

@@ -3,7 +3,7 @@
 Without arguments, this runs the whole suite except tests/interop, which takes about an hour. Any arguments are given to
 the Windows Python instead, as in ``-m pytest tests/unit/drivers`` or ``-m jmsish demo``.
 
-JMSISH_WINE_PYTHON selects the version of Python. JMSISH_WINE_DIRECTORY holds the installation, about 1 GB.
+JMSISH_WINE_DIRECTORY holds the installation, about 1 GB.
 """
 
 import os
@@ -15,8 +15,7 @@ from tests.compatibility.wine.interpreter import LINKER, install_interpreter
 from tests.compatibility.wine.prefix import Prefix, to_windows_path
 
 ROOT = Path(__file__).resolve().parents[3]
-# The only version for which Proton has a Windows wheel. It is also the last whose lock waits ignore Ctrl-C.
-DEFAULT_VERSION = "3.13"
+VERSION = (ROOT / ".python-version").read_text().strip()
 PROGRAMS = {
     "wine": "the Debian packages wine and wine64",
     LINKER: "the Debian package binutils-mingw-w64-x86-64",
@@ -51,15 +50,14 @@ def main(arguments):
     for program, package in PROGRAMS.items():
         if shutil.which(program) is None:
             sys.exit(f"{program} is not on the PATH: install {package}")
-    version = os.environ.get("JMSISH_WINE_PYTHON", DEFAULT_VERSION)
     directory = Path(os.environ.get("JMSISH_WINE_DIRECTORY", ROOT / ".tox" / "windows")).resolve()
-    home, venv = directory / f"python-{version}", directory / f"venv-{version}"
+    home, venv = directory / f"python-{VERSION}", directory / f"venv-{VERSION}"
     python = venv / "Scripts" / "python.exe"
     os.chdir(ROOT)
-    install_interpreter(home, version)
+    install_interpreter(home, VERSION)
     prefix = Prefix(directory / "prefix", search_path=[home, home / "Library" / "bin"])
     prefix.start()
-    install_project(prefix, home, venv, "cli,test,proton" if version == DEFAULT_VERSION else "cli,test")
+    install_project(prefix, home, venv, "cli,test")  # Proton has no Windows wheel for this Python.
     if arguments:
         return prefix.run(python, *arguments)
     failed = [part for part in list_parts() if prefix.run(python, "-m", "pytest", "-q", part)]

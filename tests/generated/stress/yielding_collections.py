@@ -1,7 +1,6 @@
 """Provoke races by making garbage collections frequent, and letting other threads run during some of them.
 
-Before Python 3.12, any allocation can start a collection, even inside a call such as `list(mapping.items())`. In a real
-program, a finalizer then lets other threads run, for example by closing a file.
+In a real program, a finalizer lets other threads run, for example by closing a file.
 """
 
 from __future__ import annotations

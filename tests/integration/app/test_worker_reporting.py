@@ -195,7 +195,6 @@ def test_start_raises_when_the_process_is_out_of_threads(broker, monkeypatch):
     assert not worker.health.alive
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
 @pytest.mark.parametrize("max_attempts", [1, 2])
 def test_failed_task_group_does_not_turn_a_later_failure_or_wait_into_a_stop(broker, max_attempts):
     worker = jmsish.aio.Worker(broker.url)

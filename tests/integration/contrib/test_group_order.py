@@ -44,7 +44,7 @@ def test_unknown_order_is_refused(project):
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0, 1e-6, 2e-6])
 def test_wait_for_an_outcome_ends_if_its_time_is_up_at_once(seconds):
-    """Before Python 3.13, `SimpleQueue.get` then waits for ever, and the relay would stall while it holds the lease."""
+    """Otherwise the relay would stall while it holds the lease."""
     results = []
 
     def wait_often():

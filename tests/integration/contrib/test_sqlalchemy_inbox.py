@@ -1,9 +1,7 @@
 """Whatever a handler does with its SQLAlchemy session, the record, the changes and the sends commit together."""
 
 import asyncio
-import re
 import sqlite3
-import sys
 import threading
 import time
 from contextlib import closing, suppress
@@ -398,14 +396,7 @@ def run_async(project, broker, handler, until, timeout=30.0, **options):
     return asyncio.run(main())
 
 
-SQLALCHEMY = tuple(map(int, re.findall(r"\d+", sqlalchemy.__version__)[:3]))
-
-
 @pytest.mark.slow
-@pytest.mark.skipif(
-    sys.version_info >= (3, 11) and (SQLALCHEMY < (2, 0, 59) or (2, 1) <= SQLALCHEMY < (2, 1, 10)),
-    reason="this SQLAlchemy leaves SQLite locked after a cancelled query, also without jmsish",
-)
 def test_handlers_own_query_timeout_is_an_attempt(project, broker):
     attempts = []
 

@@ -1,7 +1,6 @@
 """Starting and restoring parts, waiting, the record of sends, and what a failure says."""
 
 import asyncio
-import sys
 import threading
 import time
 
@@ -346,12 +345,12 @@ def test_timeout_lists_queues_dead_letters_and_handlers(has_harness):
     raised.match(r"hang is still running on message ID:\\u001b")
 
 
-def test_failure_has_a_short_timeline_without_bodies(capsys):
+def test_failure_has_a_short_timeline_without_bodies():
     with pytest.raises(AssertionError) as raised, Harness(fault="duplicate") as harness:
         for _ in range(30):
             harness.send("orders", "secret")
         raise AssertionError
-    report = raised.value.__notes__[0] if sys.version_info >= (3, 11) else capsys.readouterr().err
+    report = raised.value.__notes__[0]
     assert "message 1 is sent to queue://orders" in report and "FAULT: message 30 arrives twice" in report
     assert "20 more events" in report and "secret" not in report
 
@@ -366,10 +365,10 @@ def test_timeline_shows_a_publication_that_reaches_nobody():
     assert heard.endswith("message 2 is sent to topic://news")
 
 
-def test_send_to_a_missing_queue_says_how_a_test_declares_it(api, capsys):
+def test_send_to_a_missing_queue_says_how_a_test_declares_it(api):
     with api.Harness(profile="rabbitmq") as harness, pytest.raises(jmsish.InvalidDestinationError) as raised:
         harness.send("orders", "a")
-    advice = raised.value.__notes__[0] if sys.version_info >= (3, 11) else capsys.readouterr().err
+    advice = raised.value.__notes__[0]
     assert "broker.declare_queue(NAME)" in advice
 
 

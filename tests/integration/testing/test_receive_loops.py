@@ -327,7 +327,7 @@ async def receive(consumer):
 
 
 async def receive_in_new_task(consumer):
-    return await asyncio.ensure_future(consumer.receive())  # as wait_for does before Python 3.12
+    return await asyncio.ensure_future(consumer.receive())
 
 
 async def poll(consumer):

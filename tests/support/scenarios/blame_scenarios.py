@@ -249,7 +249,6 @@ class BlameScenarios:
         assert take_bodies(site.url, site.dead) == ["2"]
 
     @pytest.mark.slow
-    @pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
     def test_time_limit_after_a_failed_task_group_is_a_failed_attempt(self, site):
         async def fail():
             raise KeyError

@@ -12,7 +12,7 @@ from tests.support.cli.subscriptions import unique
 
 
 def create_member():
-    """Return a member that Python 3.11 and later format as `Name.MEMBER`, instead of as its value."""
+    """Return a member that is formatted as `Name.MEMBER`, instead of as its value."""
     (member,) = Enum("Name", {unique("MEMBER"): unique("value")}, type=str)
     return member
 

@@ -1,6 +1,5 @@
 """The failure policy and the batch sizer, without a broker."""
 
-import builtins
 from types import SimpleNamespace
 
 import pytest
@@ -48,9 +47,8 @@ def test_most_specific_class_decides(error, cause):
     assert make_policy(pause_on=(OSError,), dead_letter_on=(FileNotFoundError,)).classify(error).cause is cause
 
 
-@pytest.mark.skipif(not hasattr(builtins, "ExceptionGroup"), reason="needs Python 3.11")
 def test_exception_group_has_the_cause_that_its_members_share():
-    classify, group = make_policy(pause_on=(OSError,)).classify, builtins.ExceptionGroup
+    classify, group = make_policy(pause_on=(OSError,)).classify, ExceptionGroup
     assert classify(group("", [OSError(), group("", [OSError()])])).cause is Cause.UNAVAILABLE
     assert classify(group("", [OSError(), ERROR])).cause is Cause.FAILED
 

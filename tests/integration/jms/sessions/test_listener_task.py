@@ -2,7 +2,6 @@
 
 import asyncio
 import gc
-import sys
 from contextlib import asynccontextmanager
 
 import pytest
@@ -50,7 +49,6 @@ def test_base_exception_redelivers_the_message():
     assert asyncio.run(receive_after(lambda: fail(Abort))).delivery_count == 2
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="needs TaskGroup")
 def test_earlier_task_group_does_not_count_as_a_cancellation():
     assert asyncio.run(receive_after(fail_in_task_group, await_cancelled_future)).delivery_count == 3
 
@@ -65,7 +63,6 @@ def test_cancelled_future_redelivers_the_message():
     assert asyncio.run(receive_after(await_cancelled_future)).delivery_count == 2
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs eager tasks")
 def test_eager_task_delivers_messages():
     async def scenario():
         asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)

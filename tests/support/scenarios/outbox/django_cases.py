@@ -3,7 +3,6 @@
 import threading
 from contextlib import ExitStack, contextmanager, suppress
 
-import django
 import pytest
 from django.core.management import CommandError, call_command
 from django.db import DatabaseError, connection, connections, transaction
@@ -490,7 +489,7 @@ def leave_the_database_alone(message):
 def test_connection_for_each_message_is_logged_once(
     project, broker, monkeypatch, caplog, max_age, has_pool, handler, is_slow
 ):
-    if has_pool and (not ON_POSTGRESQL or django.VERSION < (5, 1)):
+    if has_pool and not ON_POSTGRESQL:
         pytest.skip("Django has no pool")
     connection.close()
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", max_age)
@@ -547,7 +546,6 @@ if ON_POSTGRESQL:
             yield lambda: scrape(server.url)["orders",]
         REGISTRY.unregister(gauge)
 
-    @pytest.mark.skipif(django.VERSION < (5, 1), reason="Django has no pool")
     def test_database_gauge_leaves_the_pool_to_the_application(count_orders, monkeypatch):
         connection.close()
         monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
@@ -566,7 +564,6 @@ if ON_POSTGRESQL:
             pass
         assert count_orders() == 0
 
-    @pytest.mark.skipif(django.VERSION < (5, 1), reason="Django has no pool")
     def test_relay_leaves_the_pool_to_the_application(project, broker, monkeypatch):
         connection.close()
         monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
@@ -579,7 +576,6 @@ if ON_POSTGRESQL:
             connection.close()
             connection.close_pool()
 
-    @pytest.mark.skipif(django.VERSION < (5, 1), reason="Django has no pool")
     def test_pool_that_is_too_small_is_warned_of_and_reported(project, broker, monkeypatch, caplog):
         connection.close()
         monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)

@@ -523,7 +523,6 @@ class AsyncSessionScenarios:
         count = 1 if project.engine.dialect.insert_returning else 3
         assert tables == ["effects", *["jmsish_outbox"] * count]
 
-    @pytest.mark.skipif(not hasattr(asyncio, "TaskGroup"), reason="needs Python 3.11")
     @pytest.mark.parametrize("case", ["alone", "beside another error", "given up"])
     def test_full_database_in_a_task_group_pauses(self, project, broker, case):
         faults = OUTAGES[project.vendor][:1]

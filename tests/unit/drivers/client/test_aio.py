@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import sys
 import threading
 import warnings
 from collections.abc import Awaitable, Callable, Iterator
@@ -358,7 +357,6 @@ async def _schedule(url: str, steps: list[Step], prefetch: int, consumers: int) 
 # -- listeners --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="Task.cancelling, which tells the two apart, came with 3.11")
 def test_listener_survives_inner_cancellation(url: str) -> None:
     async def scenario() -> None:
         async with aio.connect(url) as connection:
@@ -449,8 +447,6 @@ def listener_result(consumer: aio.MessageConsumer, listener: Callable[[Any], Awa
 
 
 def test_listener_subtask_can_use_session(url: str) -> None:
-    """Up to Python 3.11, `asyncio.wait_for` runs its argument in such a task."""
-
     async def scenario() -> None:
         async with aio.connect(url) as connection:
             session = await connection.create_session(transacted=True)

@@ -67,8 +67,6 @@ def test_stopping_driver_wakes_waiters(url: str) -> None:
 
 
 def test_reconnect_racing_with_close_is_discarded(url: str) -> None:
-    """Up to Python 3.11, `asyncio.wait_for` can swallow a cancellation that coincides with completion."""
-
     async def scenario() -> None:
         connection = await aio.connect(f"failover:({url})?failover.initialReconnectDelay=0")
         driver = connection._driver

@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-import pytest
-
 from jmsish.drivers.client.aio_callbacks import CallbackTask
 
 TIMEOUT = 30.0
@@ -104,7 +102,6 @@ def test_finish_does_not_wait_for_callbacks_that_are_queued_later() -> None:
     run_scenario(scenario)
 
 
-@pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="eager tasks need Python 3.12")
 def test_eagerly_started_callback_that_causes_another_runs_once() -> None:
     async def scenario(callbacks: CallbackTask) -> None:
         asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)

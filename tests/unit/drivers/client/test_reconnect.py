@@ -6,8 +6,6 @@ import asyncio
 import threading
 from typing import Any
 
-import pytest
-
 import jmsish
 import jmsish.aio
 from jmsish.events import ConnectionRestored
@@ -43,7 +41,6 @@ def test_loss_before_first_read_retries_immediately() -> None:
         connection.close()
 
 
-@pytest.mark.skipif(not hasattr(asyncio, "eager_task_factory"), reason="eager tasks need Python 3.12")
 def test_failover_connects_with_eager_tasks() -> None:
     async def echo(url: str) -> str:
         asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)

@@ -388,7 +388,7 @@ def interrupting(count: int) -> Callable[..., None]:
 
     def profile(frame: FrameType, event: str, argument: object) -> None:
         if event == "c_return" and argument.__name__ == "__enter__":
-            return  # Only CPython 3.14 can be interrupted here, and it then leaks the lock of any `with` statement.
+            return  # Python does not check for signals between `__enter__` and its block.
         if event in ("call", "c_return") and frame.f_code.co_filename in (driver_module.__file__, alarm.__file__):
             left[0] -= 1
             if not left[0]:
