@@ -12,7 +12,7 @@ import pytest
 import jmsish
 from tests.support.app import TIMEOUT, take_bodies, wait_for
 from tests.support.monitoring import probes, scrape
-from tests.support.platforms import WINDOWS, PythonProcess
+from tests.support.platforms import WINDOWS
 from tests.support.supervision import (
     ECHO,
     HEADER,
@@ -168,46 +168,3 @@ prometheus_client.Gauge("quick", "Quick.").set(7)
     assert "its metrics are late or missing" in command.log
     assert probes(command.url) == (200, 200)
     assert command.stop() == 0
-
-
-DJANGO_PROJECT = {
-    "manage.py": """
-if __name__ == "__main__":
-    from configurations.management import execute_from_command_line
-    execute_from_command_line()
-""",
-    "settings.py": """
-import os, configurations
-
-class Staging(configurations.Configuration):
-    INSTALLED_APPS = ["jmsish.contrib.django", "shop"]
-    JMSISH = {"URL": os.environ["JMSISH_URL"]}
-    DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
-    STAGE = "staging"
-""",
-    "shop/listeners.py": """
-import django.conf, jmsish
-
-listeners = jmsish.Listeners()
-listeners.listener("in")(lambda message, context: context.send("out", django.conf.settings.STAGE))
-""",
-}
-
-
-@pytest.mark.skipif(
-    sys.version_info >= (3, 15), reason="django-configurations needs load_module, which 3.15 has removed"
-)
-def test_processes_get_the_settings_of_django_configurations(broker, jms, tmp_path):
-    pytest.importorskip("configurations")
-    (tmp_path / "shop").mkdir()
-    for name, code in DJANGO_PROJECT.items():
-        (tmp_path / name).write_text(code)
-    send(jms, "a")
-    command = ["manage.py", "jmsish_worker", "--settings=settings", "--configuration=Staging", *ONE]
-    with PythonProcess(command, cwd=tmp_path, env=create_environment(broker)) as process:
-        try:
-            wait_for(lambda: process.poll() is not None or broker.queue("in").depth == 0)
-            assert process.poll() is None
-            assert take_bodies(broker.url, "out") == ["staging"]
-        finally:
-            process.kill()

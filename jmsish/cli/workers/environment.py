@@ -11,15 +11,11 @@ import sys
 import threading
 import time
 from contextlib import suppress
-from functools import partial
-from importlib import import_module
 
 from jmsish.cli.errors import UsageError
 from jmsish.cli.workers.lifecycle import EXIT_SECONDS
-from jmsish.cli.workers.service import AsyncService, Loader, Service
 
 _GREEN_LIBRARIES = {"gevent.monkey": "is_module_patched", "eventlet.patcher": "is_monkey_patched"}
-_SETTINGS_IMPORTER = "configurations.importer"
 
 
 def refuse_green_threads() -> None:
@@ -39,20 +35,6 @@ def pass_on_streams() -> None:
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
         os.set_inheritable(descriptor, True)
     os.close(descriptor)
-
-
-def pass_on_settings_importer(load: Loader) -> Loader:
-    """Have the processes install django-configurations' import hook, if this one has it.
-
-    ``manage.py`` installs the hook in its main block, which a spawned process skips.
-    """
-    is_installed = getattr(sys.modules.get(_SETTINGS_IMPORTER), "installed", False)
-    return partial(_load_with_settings_importer, load) if is_installed else load
-
-
-def _load_with_settings_importer(load: Loader) -> Service | AsyncService:
-    import_module(_SETTINGS_IMPORTER).install()
-    return load()
 
 
 def close_servers() -> bool:

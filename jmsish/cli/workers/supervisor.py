@@ -12,7 +12,7 @@ from typing import Any
 from jmsish.app.signals import StopSignals, stop_on_hangup
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.http import announce
-from jmsish.cli.workers.environment import limit_exit, pass_on_settings_importer, pass_on_streams, refuse_green_threads
+from jmsish.cli.workers.environment import limit_exit, pass_on_streams, refuse_green_threads
 from jmsish.cli.workers.process import ChildProcess
 from jmsish.cli.workers.replica import Replica
 from jmsish.cli.workers.reports import ExitCause
@@ -35,7 +35,6 @@ def supervise(load: Loader, count: int, http: str | None, log_level: str | None)
     """
     refuse_green_threads()
     pass_on_streams()
-    load = pass_on_settings_importer(load)
     spawn = partial(ChildProcess, load=load, is_monitored=http is not None, log_level=log_level)
     replicas, status = [Replica(number, spawn) for number in range(1, count + 1)], 1
     supervisor = Supervisor(replicas)
