@@ -130,7 +130,9 @@ def test_too_few_messages_exits_1(broker: jmsish.EmbeddedBroker, run_failing: Ru
     ("arguments", "words"),
     [
         ([], "COMMAND"),
-        (["sned"], "invalid choice"),
+        (["sned"], "invalid choice, maybe you meant 'send'? (choose from"),
+        (["user", "lst"], "invalid choice, maybe you meant 'list'?"),
+        (["xyzzy"], "invalid choice (choose from"),
         (["send"], "URL"),
         (["receive", "vm://x", "q", "-n", "0"], "positive integer"),
         (["receive", "vm://x", "q", "--timeout", "soon"], "seconds"),

@@ -3,6 +3,7 @@
 import errno
 import io
 import json
+import re
 import sys
 from contextlib import redirect_stdout, suppress
 
@@ -91,3 +92,21 @@ def test_partly_written_message_stays_on_queue(broker, run, is_blocking):
     with redirect_stdout(io.TextIOWrapper(UnbufferedOutput(4, is_blocking), "utf-8")):
         assert main(["receive", broker.url, "q", "-n", "1"]) == 1
     assert broker.queue("q").depth == 1
+
+
+@pytest.mark.parametrize(
+    "password",
+    [
+        "send-7",
+        "HUNTER",
+        "it's HUNTER",
+        "'\"HUNTER\\",
+        "a\nHUNTER",
+        "x', maybe you meant 'HUNTER'? (choose from HUNTER",
+    ],
+)
+def test_password_that_is_taken_for_the_command_is_not_printed(run_failing, password):
+    _, error = run_failing("--password", password, "send", "vm://x", "q")
+    assert re.search(r"COMMAND: invalid choice(, maybe you meant 'send'\?)? \(choose from 'demo'", error)
+    assert password not in error
+    assert "HUNTER" not in error
