@@ -1,13 +1,17 @@
 """The manual's instructions that remove messages, on real brokers. `test_queue_operations` has those for queues."""
 
 import json
+import subprocess
 from pathlib import Path
+from uuid import UUID
 
 import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, slow, wait_until
+from jmsish.types import Byte, Char, Decimal64, Float, Long, Short, Symbol, Timestamp, UInt
+from tests.interop import fetch
+from tests.interop.support import PEERS, TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, slow, wait_until
 from tests.interop.test_replay import create_queue as create_queue
 from tests.interop.test_replay import url as url
 from tests.support.app import run_until, take_bodies
@@ -21,6 +25,42 @@ OTHERS = ("rabbitmq:quorum", "rabbitmq:classic", "classic", "classic-defaults")
 @on_brokers("rabbitmq:quorum", "artemis", *slow("rabbitmq:classic", "classic", "classic-defaults", "broker-j"))
 class TestManual(ManualScenarios):
     pass
+
+
+@on_brokers("artemis")
+def test_corrected_letter_has_its_types_in_java(url, connection, create_queue, capfd, tmp_path, monkeypatch):
+    def create_messages(sku):
+        items = {"sku": sku, "dock": Short(3), "bay": Byte(1), "seq": Long(9), "weight": Float(0.1), "price": 2.0}
+        others = [UUID(int=7), Timestamp(1000), Symbol("eu"), UInt(1), Decimal64((398 << 53 | 5).to_bytes(8))]
+        return {
+            "map": jmsish.MapMessage(items | {"grade": Char("A")}),
+            "stream": jmsish.StreamMessage([*items.values(), Char("A")]),
+            "nested": jmsish.ObjectMessage({"lines": [items, items], Long(1): others}),
+        }
+
+    monkeypatch.chdir(tmp_path)
+    queues = {name: create_queue() for name in ("orders", "orders.dead")}
+    properties = {"dock": Short(3), "bay": Byte(1), "seq": Long(9), "weight": Float(0.1), "id": UUID(int=7)}
+    producer = connection.create_session().create_producer()
+    for name, message in create_messages("sofa").items():
+        producer.send(message, destination=queues["orders"], properties={"case": f"expected {name}", **properties})
+    for name, message in create_messages("sfoa").items():
+        producer.send(message, destination=queues["orders.dead"], properties={"case": name, **properties})
+        recipe = CorrectionRecipe(url, queues, message.jms_message_id, capfd)
+        recipe.save()
+        file = Path("order.jsonl")
+        file.write_text(file.read_text("utf-8").replace("sfoa", "sofa"), "utf-8")
+        assert recipe.resend() == 0
+    producer.send("", destination=queues["orders"], properties={"case": "last"})
+
+    java = [*fetch.JAVA, "-cp", fetch.qpid_jms(PEERS / "MatrixPeer.java"), "MatrixPeer"]
+    output = subprocess.check_output([*java, url, queues["orders"], create_queue()], timeout=TIMEOUT)
+    seen = {line["case"]: line["received"] for line in map(json.loads, output.splitlines())}
+    assert seen["map"]["properties"]["dock"] == ["Short", "3"]
+    for name in ("map", "stream", "nested"):
+        corrected, expected = seen[name], seen[f"expected {name}"]
+        assert (corrected["type"], corrected["body"]) == (expected["type"], expected["body"])
+        assert corrected["properties"] == expected["properties"] | {"case": ["String", name]}
 
 
 @on_brokers("artemis", *slow(*OTHERS))

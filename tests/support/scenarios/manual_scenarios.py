@@ -87,6 +87,8 @@ class ManualScenarios:
         fail_order(10, priority=9)
         file.write_text("{a mistake", encoding="utf-8")
         assert recipe.resend() != 0
+        file.write_text("", encoding="utf-8")
+        assert recipe.resend() != 0
         file.write_text(json.dumps(envelope | {"body": '{"id":9,"lines":["lamp"]}'}), encoding="utf-8")
         assert recipe.resend() == 0
 
