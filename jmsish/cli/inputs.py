@@ -44,8 +44,8 @@ def open_input(path: str) -> AbstractContextManager[IO[bytes]]:
 def can_read_twice(stream: IO[bytes]) -> bool:
     """Return whether the input is a regular file or in memory. A terminal or pipe can claim to be seekable."""
     try:
-        return stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
-    except OSError:
+        return stat.S_ISREG(os.fstat(stream.fileno()).st_mode) and stream.seekable()
+    except AttributeError, OSError:  # A replacement for sys.stdin may have no descriptor.
         return isinstance(stream, io.BytesIO)
 
 

@@ -1,10 +1,12 @@
 """The text reader shared by the command line and the configuration loader."""
 
+import codecs
 import io
 import os
 
 import pytest
 
+from jmsish._util import textio
 from jmsish._util.textio import LineTooLongError, TextError, decode_text, read_lines
 
 MARK = "\ufeff"
@@ -81,3 +83,12 @@ def test_line_is_yielded_while_pipe_is_open():
     with open(reader, "rb") as source, open(writer, "wb", buffering=0) as sink:
         sink.write(b"a\n")
         assert next(read_lines(source)) == "a\n"
+
+
+def test_binary_file_is_refused_at_its_first_invalid_byte(monkeypatch):
+    handler, calls = codecs.lookup_error(textio._STOP_AT_INVALID), []
+    codecs.register_error("counting", lambda error: calls.append(error.start) or handler(error))
+    monkeypatch.setattr(textio, "_STOP_AT_INVALID", "counting")
+    with pytest.raises(TextError, match="line 2"):
+        decode_text(b"one\n" + b"\xff" * 1000)
+    assert calls == [4]

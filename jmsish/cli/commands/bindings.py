@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import json
 from typing import IO, Any
 
-from jmsish._util.textio import decode_text, parse_toml, read_bytes
+from jmsish._util.textio import decode_text, find_pasting_hint, parse_toml, read_bytes
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError, UsageError
 from jmsish.cli.inputs import input_name, open_input
@@ -15,6 +16,7 @@ from jmsish.cli.parsing import EXCHANGE_SCHEME, OneLineParser, parse_assignment,
 DEFAULT_TIMEOUT = 30.0
 """Seconds to wait for an exchange that another client has paused with `jmsish freeze`."""
 JSON_SCALARS = (str, bool, int, float, type(None))
+_COMMENT_STARTS = ("//", "/*", "#")
 
 EPILOGS = {
     "bind": """\
@@ -120,10 +122,15 @@ def _parse_changes(stream: IO[bytes], path: str, source: str) -> dict[str, Any]:
     """Parse JSON or TOML, chosen by the file extension or, failing that, by the content."""
     try:
         text = decode_text(read_bytes(stream))
-        if path.endswith(".toml") or not path.endswith(".json") and not text.lstrip().startswith("{"):
-            parsed: Any = parse_toml(text)
-        else:
-            parsed = parse_json(text)
+        if not text.strip():
+            return {}
+        looks_like_json = text.lstrip().startswith(("{", "//", "/*"))
+        is_json = path.endswith(".json") or (looks_like_json and not path.endswith(".toml"))
+        parsed = parse_json(text) if is_json else parse_toml(text)
+    except json.JSONDecodeError as error:
+        rest = error.doc[error.pos :]
+        hint = "; JSON has no comments: remove them, or use TOML" if rest.startswith(_COMMENT_STARTS) else ""
+        raise CommandError(f"{source}: {error}{hint or find_pasting_hint(rest)}") from error
     except ValueError as error:
         raise CommandError(f"{source}: {error}") from error
     if not isinstance(parsed, dict):

@@ -163,3 +163,21 @@ def test_bind_times_out_on_frozen_exchange(broker: jmsish.EmbeddedBroker, run_fa
         status, line = run_failing("bind", broker.url, "orders", "green", "k", "--timeout", "0")
     assert status == 1 and "frozen" in line and "(status 408)" in line
     assert bound(broker) == {("blue", "k")}
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("switch.json", " \n", "is empty: expected the lists 'add' and 'remove'"),
+        ("switch.json", '```json\n{"add": []}\n```', "remove the Markdown code fence"),
+        ("switch.json", '# Friday\n{"add": []}', "JSON has no comments"),
+        ("switch.json", '{"add": [] /* Friday */}', "JSON has no comments"),
+        ("switch", '// Friday\n{"add": []}', "JSON has no comments"),
+        ("switch.json", "{“add”: []}", "replace the curly quotes"),
+    ],
+)
+def test_error_in_a_json_file_names_its_cause(broker, run_failing, tmp_path, name, text, expected):
+    (tmp_path / name).write_text(text, "utf-8")
+    status, error = run_failing("rebind", broker.url, "orders", str(tmp_path / name))
+    assert status == 1
+    assert expected in error

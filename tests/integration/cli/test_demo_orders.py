@@ -8,7 +8,9 @@ import json
 import pytest
 
 from jmsish._util.textio import decode_text
+from jmsish.cli.demo.command import load_orders
 from jmsish.cli.demo.orders import Order, digest, has_header, is_map_body, parse_orders, split_lines
+from jmsish.cli.main import build_parser
 
 
 def read_orders(data, name="", **options):
@@ -215,3 +217,20 @@ def test_unclosed_quote_does_not_swallow_later_rows(ending: bytes) -> None:
 def test_row_of_totals_is_recognised(last_row: str, expected: bool) -> None:
     file = parse_orders(f"order,item,quantity\nA1,lamp,2\nA2,desk,4\n{last_row}\n", "orders.csv")
     assert file.ends_with_totals is expected
+
+
+def load_bodies(path, text):
+    path.write_bytes(text.encode())
+    return [order.body for order in load_orders(build_parser(["demo"]).parse_args(["demo", str(path)])).orders]
+
+
+@pytest.mark.parametrize("row_end", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("cell", ["a\r\nb", "a\nb", "a\rb"])
+def test_line_break_in_a_quoted_cell_is_kept(tmp_path, row_end, cell):
+    text = row_end.join(["id,note", f'1,"{cell}"', ""])
+    assert load_bodies(tmp_path / "orders.csv", text) == [{"id": "1", "note": cell}]
+
+
+@pytest.mark.parametrize("separator", ["\r\n", "\r", "\r\n\ufeff"])
+def test_json_lines_are_recognised_with_any_line_ending_and_in_joined_files(tmp_path, separator):
+    assert load_bodies(tmp_path / "orders", f'\ufeff{{"id": 1}}{separator}{{"id": 2}}') == [{"id": 1}, {"id": 2}]

@@ -5,7 +5,7 @@ import os
 import re
 import socket
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from types import SimpleNamespace
 
 import pytest
@@ -35,6 +35,106 @@ def test_legacy_encoding_is_not_guessed(broker, run_failing, command):
     assert not any(queue.depth for queue in broker.queues())
 
 
+# The invalid line comes after the first piece that is read.
+EXPORT = ["x" * 20_000] * 4 + ["before", "Malmö", "after"]
+
+
+@pytest.mark.parametrize("options", [(), ("--batch", "2")])
+@pytest.mark.parametrize("source", ["file", "stdin"])
+def test_advice_about_the_encoding_repeats_no_line_of_a_file(broker, tmp_path, monkeypatch, capfd, source, options):
+    path = tmp_path / "export.txt"
+    path.write_text("\n".join(EXPORT), "cp1252")
+    command = ["send", broker.url, "q", str(path) if source == "file" else "-", *options]
+    for encoding, status in [((), 1), (("--encoding", "cp1252"), 0)]:
+        with path.open(encoding="ascii") as redirected:
+            monkeypatch.setattr(sys, "stdin", redirected)
+            assert main([*command, *encoding]) == status
+    assert "line 6 is not valid UTF-8" in capfd.readouterr().err
+    assert bodies(broker, "q") == EXPORT
+
+
+def test_file_with_an_overlong_line_is_not_sent(broker, run_failing, tmp_path):
+    (tmp_path / "in").write_text("short\nmuch too long")
+    assert "line 2" in run_failing("send", broker.url, "q", str(tmp_path / "in"), "--max-line-length", "5")[1]
+    assert bodies(broker, "q") == []
+
+
+def test_redirected_file_is_sent_from_where_another_program_has_stopped(broker, tmp_path, monkeypatch):
+    (tmp_path / "in").write_bytes(b"header\na\nb\n")
+    with (tmp_path / "in").open(encoding="ascii") as redirected:
+        os.read(redirected.fileno(), len("header\n"))
+        monkeypatch.setattr(sys, "stdin", redirected)
+        assert main(["send", broker.url, "q"]) == 0
+    assert bodies(broker, "q") == ["a", "b"]
+
+
+class PipeThatClaimsToSeek(io.BufferedReader):
+    """Behaves like a pipe on Windows, where a seek succeeds and does nothing."""
+
+    def seekable(self):
+        return True
+
+    def seek(self, *position):
+        return 0
+
+    tell = seek
+
+
+@pytest.fixture
+def pipe_in(monkeypatch):
+    """A function that makes standard input a pipe with the given contents."""
+
+    def pipe_in(data, reader_class=io.BufferedReader):
+        read_end, write_end = os.pipe()
+        os.write(write_end, data)
+        os.close(write_end)
+        monkeypatch.setattr(
+            sys, "stdin", SimpleNamespace(buffer=stack.enter_context(reader_class(io.FileIO(read_end))))
+        )
+
+    with ExitStack() as stack:
+        yield pipe_in
+
+
+@pytest.mark.parametrize("invalid", [b"Malm\xf6", b"a\0b"])
+def test_pipe_is_sent_up_to_the_line_that_the_error_names(broker, pipe_in, capfd, invalid):
+    pipe_in(b"one\ntwo\n" + invalid + b"\nfour\n")
+    assert main(["send", broker.url, "q"]) == 1
+    assert re.search("line 3 .* the first 2 messages were already sent", capfd.readouterr().err)
+    assert bodies(broker, "q") == ["one", "two"]
+
+
+@pytest.mark.parametrize("reader_class", [io.BufferedReader, PipeThatClaimsToSeek])
+@pytest.mark.parametrize("count", [1, 2])
+def test_pipe_is_sent_as_often_as_asked(broker, pipe_in, reader_class, count):
+    pipe_in(b"a\nb\n", reader_class)
+    assert main(["send", broker.url, "q", "--count", str(count)]) == 0
+    assert bodies(broker, "q") == ["a", "b"] * count
+
+
+@pytest.mark.parametrize("family", ["utf-16", "utf-32"])
+def test_advice_for_a_file_without_a_mark_leads_to_its_encoding(broker, run, run_failing, tmp_path, family):
+    (tmp_path / "in").write_text("one\ntwo\n", f"{family}-le")
+    command = ["send", broker.url, "q", str(tmp_path / "in"), "--encoding"]
+    assert f"give {family}-le or {family}-be as --encoding" in run_failing(*command, family)[1]
+    run(*command, f"{family}-le")
+    assert bodies(broker, "q") == ["one", "two"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize(("options", "expected"), [((), ['"a"', '"b"']), (("--json",), ["a", "b"])])
+def test_joined_files_leave_no_mark_in_a_body(broker, run, tmp_path, encoding, options, expected):
+    (tmp_path / "in").write_bytes(b"".join(text.encode(encoding) for text in ('"a"\r\n', "", '"b"\r\n', "")))
+    run("send", broker.url, "q", str(tmp_path / "in"), *options)
+    assert bodies(broker, "q") == expected
+
+
+def test_zero_width_space_stays_within_a_line_or_a_whole_file(broker, run):
+    run("send", broker.url, "q", stdin="a\ufeffb")
+    run("send", broker.url, "q", "--file", "-", "--text", stdin="a\n\ufeffb")
+    assert bodies(broker, "q") == ["a\ufeffb", "a\n\ufeffb"]
+
+
 def test_encoding_option_before_file(broker, run, run_failing, tmp_path):
     (tmp_path / "in").write_text('"Привет"', "cp1251")
     run("send", broker.url, "q", "--json", "--encoding", "cp1251", str(tmp_path / "in"))
@@ -59,16 +159,6 @@ def test_file_is_read_in_pieces(broker, run, monkeypatch):
     monkeypatch.setattr("jmsish.cli.commands.send.open_input", lambda path: Recorder(data))
     run("send", broker.url, "q", "--file", "big")
     assert bodies(broker, "q") == [data] and max(sizes) <= len(data) // 4
-
-
-def test_count_repeats_piped_input(broker, monkeypatch):
-    reader, writer = os.pipe()
-    os.write(writer, b"a\nb\n")
-    os.close(writer)
-    with open(reader, encoding="utf-8") as pipe:
-        monkeypatch.setattr(sys, "stdin", pipe)
-        assert main(["send", broker.url, "q", "--count", "2"]) == 0
-    assert bodies(broker, "q") == ["a", "b", "a", "b"]
 
 
 def test_empty_input_is_reported(broker, run_failing):
