@@ -41,8 +41,9 @@ class RealScenarios(Real, OperationScenarios, FailureScenarios, CommandScenarios
     @pytest.mark.parametrize(
         "command",
         [
-            "list", "top", "topology", "update N max_messages=1", "create N max_messages=1", "create topic://N",
-            "delete topic://N", "bind amq.topic N", "purge N --delayed", "purge N --selector a=1", "browse N --delayed",
+            "list --consumers", "top", "topology", "update N max_messages=1", "create N max_messages=1",
+            "create topic://N", "delete topic://N", "bind amq.topic N", "purge N --delayed", "purge N --selector a=1",
+            "browse N --delayed",
         ],
     )  # fmt: skip
     def test_other_commands_need_the_bundled_broker(self, url, name, list_nodes, command, capsys):
@@ -75,6 +76,25 @@ class TestArtemis(RealScenarios, ArtemisNameScenarios):
 
         with jmsish.JMSTemplate(url, timeout=TIMEOUT) as jms:
             yield ask
+
+    def test_list_command_shows_every_queue_with_its_counts(self, url, other, session, name, fill, ask, capsys):
+        fill(f"{name}.busy", 3)
+        other.send(f"{name}.busy", "later", delivery_delay=600)
+        assert session.create_consumer(f"{name}.busy").receive(TIMEOUT).body == "0"
+        session.create_consumer(f"shop.{name}::{name}.inner")
+        session.create_durable_consumer(Topic(f"{name}-news"), "mail")
+        assert main(["list", url, f"{name}.*"]) == 0
+        assert [line.split() for line in capsys.readouterr().out.splitlines()] == [
+            ["queue", "available", "acquired", "delayed", "consumer_count"],
+            [f"{name}.busy", "2", "1", "1", "1"],
+            [f"{name}.inner", "0", "0", "0", "1"],
+            [f"{name}.mail", "0", "0", "0", "1"],
+        ]
+        before = set(ask("getQueueNames"))
+        assert main(["list", url, "--json"]) == 0
+        listed = {json.loads(line)["name"] for line in capsys.readouterr().out.splitlines()}
+        assert {"DLQ", f"{name}.busy"} <= listed
+        assert listed <= before
 
     @pytest.fixture
     def list_nodes(self, ask):

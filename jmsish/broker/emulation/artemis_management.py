@@ -89,6 +89,8 @@ class ArtemisManagement(ManagementNode):
                 queues = [nodes.queues[name]] if name in nodes.queues else []
             case {"field": "address", "operation": "EQUALS", "value": str(address)}:
                 queues = [queue for queue in nodes.queues.values() if nodes.address_of(queue) == address]
+            case {"field": "", "operation": "", "value": ""}:
+                queues = list(nodes.queues.values())
             case _:
                 raise nodes.emulation.unsupported(f"listing queues by {condition}")
         return json.dumps({"data": [self._describe(queue) for queue in queues[:page_size]], "count": len(queues)})

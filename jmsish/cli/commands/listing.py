@@ -1,4 +1,7 @@
-"""`jmsish list`: print the queues, exchanges, connections or policy of the bundled broker, or a router's state."""
+"""`jmsish list`: print the queues, exchanges, connections or policy of the bundled broker, or a router's state.
+
+On other brokers, it prints the counts of queues, from `jmsish.cli.queue_counts`.
+"""
 
 from __future__ import annotations
 
@@ -6,14 +9,18 @@ import argparse
 import json
 import re
 import sys
+from collections.abc import Iterator
+from dataclasses import asdict
 from fnmatch import fnmatchcase
 from typing import Any
 
+import jmsish
 from jmsish.cli.connection import add_connection_arguments, connect
 from jmsish.cli.errors import CommandError
-from jmsish.cli.management import open_management
+from jmsish.cli.management import find_obstacle, open_management
 from jmsish.cli.output import print_error, print_line, printable
 from jmsish.cli.parsing import OneLineParser
+from jmsish.cli.queue_counts import count_queues
 
 # The tables that `list` prints: the attributes to show for each entity type.
 BROKER_COLUMNS = {
@@ -24,6 +31,7 @@ BROKER_COLUMNS = {
     "binding": ("identity", "matched", "arguments"),
     "subscription": ("name", "client_id", "topic", "selector", "durable", "shared", "depth", "consumers"),
 }  # fmt: skip
+COUNT_COLUMNS = ("name", "available", "acquired", "delayed", "consumer_count")
 CONNECTION_COLUMNS = ("name", "container_id", "peer", "user", "sessions", "senders", "receivers", "transactions")
 CONSUMER_COLUMNS = ("name", "queue", "connection", "peer", "user", "browser", "credit", "acquired")
 ROUTER_COLUMNS = {
@@ -64,11 +72,16 @@ examples:
   jmsish list amqp://localhost --connections          who is connected
   jmsish list amqp://localhost orders --consumers     who receives from "orders", and how many messages each holds
   jmsish list amqp://localhost --policy               connection limits and how often they were hit
+  jmsish list amqp://rabbit orders                    the counts of one queue, also on Artemis and RabbitMQ 4
   jmsish list amqp://router                           routers, neighbours, addresses, connections and links
 
 A consumer matches PATTERN by its queue, a binding by its exchange or queue, a subscription also by its topic, and a
 connection by its number, name, container ID, user or peer address.
 Without PATTERN or --json, unused amq.* exchanges are left out, and a terminal shows temporary names shortened.
+
+On Artemis, the command lists only the queues and their counts, which needs the permission 'manage'.
+On RabbitMQ 4, it counts one queue, so give its name as PATTERN. A count that the broker does not report is "-".
+Other brokers cannot be asked.
 """
 
 
@@ -85,9 +98,8 @@ def configure(parser: OneLineParser) -> None:
 
 def run(arguments: argparse.Namespace) -> int:
     pattern, is_empty = arguments.pattern, True
-    with connect(arguments) as connection, open_management(connection) as management:
-        for entity_type, columns in choose_tables(arguments, is_router=management.is_router()).items():
-            rows = management.query(entity_type)
+    with connect(arguments) as connection:
+        for entity_type, columns, rows in read_tables(connection, arguments):
             if pattern is not None:
                 rows = [row for row in rows if matches(pattern, entity_type, row)]
             elif entity_type == "exchange" and not arguments.json:
@@ -107,6 +119,21 @@ def run(arguments: argparse.Namespace) -> int:
     if is_empty and not arguments.json:
         print_error("nothing to list" if pattern is None else f"nothing matches {pattern!r}")
     return 0
+
+
+def read_tables(
+    connection: jmsish.Connection, arguments: argparse.Namespace
+) -> Iterator[tuple[str, tuple[str, ...], list[dict[str, Any]]]]:
+    """Yield the entity type, the columns and the rows of each table."""
+    flag = next((name for name in ("connections", "consumers", "policy") if getattr(arguments, name)), None)
+    if flag is None and (obstacle := find_obstacle(connection)) is not None:
+        counts = count_queues(connection, arguments.pattern, obstacle)
+        rows = [{"name": name, "type": "queue", **asdict(counts[name])} for name in sorted(counts)]
+        yield "queue", COUNT_COLUMNS, rows
+        return
+    with open_management(connection, f"--{flag}") as management:
+        for entity_type, columns in choose_tables(arguments, is_router=management.is_router()).items():
+            yield entity_type, columns, management.query(entity_type)
 
 
 def choose_tables(arguments: argparse.Namespace, *, is_router: bool) -> dict[str, tuple[str, ...]]:

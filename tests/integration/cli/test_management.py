@@ -138,3 +138,33 @@ def test_unreachable_management_node_leaves_no_queue(run_failing: RunFailing, pr
     with jmsish.EmbeddedBroker(profile=profile) as broker:
         status, error = run_failing(verb, broker.url + query, *arguments)
         assert (status, broker.queues()) == (1, []) and "bundled broker" in error
+
+
+def test_list_asks_artemis_for_all_queues_but_that_of_its_own_responses(run: Run) -> None:
+    with jmsish.EmbeddedBroker(profile="artemis") as broker:
+        url = f"{broker.url}?jms.queuePrefix=eu."  # This puts the emulation's management node out of reach.
+        run("send", url, "orders", "-m", "a")
+        run("send", broker.url, "bills", "-m", "a", "--header", "delivery-delay=600")
+        assert [line.split() for line in run("list", url).splitlines()] == [
+            ["queue", "available", "acquired", "delayed", "consumer_count"],
+            ["bills", "0", "0", "1", "0"],
+            ["eu.orders", "1", "0", "0", "0"],
+        ]
+        assert json.loads(run("list", url, "eu.*", "--json"))["name"] == "eu.orders"
+        assert json.loads(run("list", url, "orders", "--json"))["available"] == 1
+
+
+@pytest.mark.parametrize(
+    ("profile", "arguments", "advice"),
+    [
+        ("rabbitmq", (), "`jmsish list URL QUEUE`"),
+        ("rabbitmq", ("orders.*",), "`jmsish list URL QUEUE`"),
+        ("rabbitmq", ("orders", "--consumers"), "--consumers needs the bundled broker"),
+        ("activemq", ("orders",), "`jmsish browse URL QUEUE`"),
+    ],
+)
+def test_list_names_the_alternative(run_failing: RunFailing, profile, arguments, advice) -> None:
+    with jmsish.EmbeddedBroker(profile=profile) as broker:
+        status, error = run_failing("list", broker.url, *arguments)
+    assert status == 1
+    assert advice in error

@@ -11,11 +11,13 @@ Subclasses supply these fixtures:
 """
 
 import asyncio
+import json
 import re
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from dataclasses import asdict
 from urllib.parse import urlsplit
 
 import pytest
@@ -339,6 +341,15 @@ class CommandScenarios(QueueFixtures):
         assert [main([verb, url, name]) for verb in ("delete", "delete", "purge")] == [0, 1, 1]
         assert capsys.readouterr().err.count("there is no queue") == 2
         assert own_nodes() == set()
+
+    def test_list_command_gives_the_counts_of_queue_info(self, url, other, name, fill, own_nodes, capsys):
+        fill(name, 2)
+        assert main(["list", url, name, "--json"]) == 0
+        counts = {key: count for key, count in asdict(other.queue_info(name)).items() if count is not None}
+        assert json.loads(capsys.readouterr().out).items() >= {"name": name, "type": "queue", **counts}.items()
+        assert main(["list", url, f"{name}.typo"]) == 0
+        assert capsys.readouterr() == ("", f"jmsish: nothing matches '{name}.typo'\n")
+        assert own_nodes() == {name}
 
     def test_purge_command_removes_no_more_than_its_flags_say(self, url, other, name, product, fill):
         fill(name, 2)

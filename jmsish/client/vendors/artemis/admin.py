@@ -88,6 +88,8 @@ class ArtemisAdmin(QueueAdmin):
         self._wall_milliseconds = connection.wall_milliseconds
         self._anycast_prefixes: list[str] | None = None
         """The prefixes that this connection's acceptor removes from an address, or None before the first look-up."""
+        self.reply_address: str | None = None
+        """The address of the temporary queue that got the latest response."""
 
     def describe(self, name: str) -> Procedure[QueueInfo | None]:
         name = yield from self._choose_for_count(name)
@@ -246,7 +248,7 @@ class ArtemisAdmin(QueueAdmin):
         return [prefix for prefix in found.pop().split(",") if prefix] if len(found) == 1 else []
 
     def list_queues(self, field: str, value: str) -> Procedure[list[ArtemisQueue]]:
-        """Return the queues whose ``name`` or ``address`` equals the value."""
+        """Return the queues whose ``name`` or ``address`` equals the value, or all if both arguments are empty."""
         rows = yield from self._list("listQueues", field, value)
         try:
             return [_read_queue(row) for row in rows]
@@ -255,13 +257,13 @@ class ArtemisAdmin(QueueAdmin):
 
     def _list(self, operation: str, field: str, value: str) -> Procedure[list[dict[str, str]]]:
         """Return the rows of one of the broker's tables in which a field equals the value."""
-        arguments = json.dumps({"field": field, "operation": "EQUALS", "value": value}), 1, _PAGE_SIZE
+        arguments = json.dumps({"field": field, "operation": field and "EQUALS", "value": value}), 1, _PAGE_SIZE
         try:
             table = yield from self.request("broker", operation, *arguments)
         except _OperationFailed:  # It fails if another client deletes a queue meanwhile.
             table = yield from self.request("broker", operation, *arguments)
         try:
-            return [row for row in json.loads(table)["data"] if row[field] == value]
+            return [row for row in json.loads(table)["data"] if not field or row[field] == value]
         except (KeyError, TypeError, ValueError) as error:
             raise JMSError(f"cannot read the broker's answer to {operation}: {error!r}", scope="link") from error
 
@@ -271,8 +273,9 @@ class ArtemisAdmin(QueueAdmin):
 
         def encode(request_id: str, receiver: Link) -> bytes:
             assert isinstance(receiver.remote_source, Source)
+            self.reply_address = receiver.remote_source.address
             return encode_message(
-                properties=[request_id, None, _ADDRESS, None, receiver.remote_source.address, request_id],
+                properties=[request_id, None, _ADDRESS, None, self.reply_address, request_id],
                 application_properties={"_AMQ_ResourceName": resource, "_AMQ_OperationName": operation},
                 body=(AMQP_VALUE, json.dumps(arguments)),
             )
