@@ -50,9 +50,10 @@ class ArtemisManagement:
         """
         return self._ask(lambda admin: _list_selectors(admin, topic))
 
-    def check_route(self, target: jmsish.Destination) -> Verdict:
+    def check_route(self, target: jmsish.Destination, *, may_probe: bool = False) -> Verdict:
         core = self._connection._core
-        return self._connection._driver.run(Deadline(core, RESPONSE_SECONDS).bound(check_route(core, target)))
+        procedure = check_route(core, target, may_probe=may_probe)
+        return self._connection._driver.run(Deadline(core, RESPONSE_SECONDS).bound(procedure))
 
     def will_select(self, queue: ArtemisQueue, message: jmsish.Message, source: jmsish.Queue) -> bool:
         """Return whether the queue's filter is sure to match a copy of a message that is being received from source.
