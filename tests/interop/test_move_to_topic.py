@@ -1,4 +1,4 @@
-"""`jmsish move` keeps the messages that a real broker's topic would discard."""
+"""`jmsish move` keeps the messages that a real broker's topic or exchange would discard."""
 
 import pytest
 
@@ -55,3 +55,28 @@ def test_divert_counts_as_a_subscriber(server, connection, source):
     manage(server.url, "createDivert", name=f"{name}.divert", address=name, forwarding_address=f"{name}.in")
     assert main(["move", server.url, source, f"topic://{name}"]) == 0
     assert drain(consumer, 1) == ["order"]
+
+
+@on_brokers(*slow("broker-j"))
+class TestExchangeOfBrokerJ:
+    @pytest.mark.parametrize("is_remote", [False, True])
+    def test_queue_takes_messages_but_an_exchange_only_with_the_flag(self, server, source, capfd, is_remote):
+        remote = ["--to-url", server.url] * is_remote
+        assert main(["move", server.url, source, "amq.direct", *remote]) == 1
+        assert "is an exchange" in capfd.readouterr().err
+        target = server.create_queue().name
+        assert main(["move", server.url, source, target, *remote]) == 0
+        assert capfd.readouterr().out == f"1 to queue://{target}\n"
+        assert main(["move", server.url, target, "amq.direct", *remote, "--allow-discard"]) == 0
+        assert drain_queue(server.url, target) == []
+
+    def test_dead_letter_is_not_replayed_to_an_exchange(self, server, connection, queue, capfd):
+        producer = connection.create_session().create_producer(queue)
+        origin = server.create_queue()
+        for source in (origin, "queue://amq.direct"):
+            producer.send(str(source), properties={"jmsish_error": "no", "jmsish_original_destination": str(source)})
+        assert main(["move", server.url, queue.name, "--batch", "1"]) == 1
+        assert "is an exchange" in capfd.readouterr().err
+        assert drain_queue(server.url, origin, 1) == [str(origin)]
+        assert main(["move", server.url, queue.name, "--allow-discard"]) == 0
+        assert capfd.readouterr().out == "1 to queue://amq.direct\n"

@@ -50,7 +50,8 @@ FROM can look like an empty queue.
 
 A topic keeps a message only for its subscribers. On RabbitMQ and the bundled broker, the move stops at a message that
 none would get. Artemis is asked at the start for a subscriber without a selector, which needs the permission 'manage'.
-Other brokers cannot be asked. With --allow-discard, nothing is asked, and the broker may DISCARD such a message.
+Other brokers cannot be asked. A target that is an exchange of Broker-J or the bundled broker is refused too.
+With --allow-discard, nothing is asked, and the broker may DISCARD such a message.
 
 Each message moves once, even if it fails again and comes back meanwhile. If a message is malformed or the target
 refuses it, the move stops with status 1 and leaves it on the queue. The ID, headers, properties and body are kept;
@@ -91,7 +92,7 @@ def configure(parser: OneLineParser) -> None:
         "--timeout", metavar="S", type=seconds, help=f"seconds to wait for a full target (default: {DEFAULT_TIMEOUT:g})"
     )
     parser.add_argument(
-        "--allow-discard", action="store_true", help="move to a topic even if the broker may discard the messages"
+        "--allow-discard", action="store_true", help="move to a topic or an exchange even if it may discard messages"
     )
     add_connection_arguments(parser)
     group = parser.add_argument_group("target broker")

@@ -1,6 +1,7 @@
 """Keeps `jmsish move` from sending to a topic that nobody reads, for which most brokers accept and discard a message.
 
 The bundled broker and RabbitMQ refuse each such message of a `MandatoryTopic`. Artemis is asked once, before the move.
+An exchange that is named like a queue discards too, and only the broker's attach shows that it is one.
 """
 
 from __future__ import annotations

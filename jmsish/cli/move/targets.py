@@ -114,6 +114,8 @@ class MoveTargets:
             target = self._attach(letter.source, must_exist=False)
             # Earlier releases did not mark such a letter.
             if not is_exchange(self._connection, target.producer):
+                # On Broker-J, a consumer gets the queue of this name, but a send goes to the exchange.
+                self._guard.check_receiver(target.producer)
                 return target
         raise _NoWayBackError(
             f"is a subscription to the exchange {letter.source.name!r}, which cannot be sent to: it has no name; "
