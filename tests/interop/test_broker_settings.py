@@ -253,6 +253,19 @@ def test_browse_says_when_classic_may_have_stopped(
     assert [warning in text for text in caplog.messages] == [True] * bool(warning)
 
 
+@on_brokers("classic")
+@pytest.mark.parametrize(("length", "shown", "is_reported"), [(450, 450, False), (550, 500, True)])
+def test_browser_reports_a_raised_limit_of_classic(server, connection, caplog, length, shown, is_reported):
+    queue = server.create_queue("browsed")  # Its maxBrowsePageSize is 500.
+    session = connection.create_session(transacted=True)
+    producer = session.create_producer(queue)
+    for _ in range(length):
+        producer.send("order")
+    session.commit()
+    assert len(list(session.create_browser(queue))) == shown
+    assert ("maxBrowsePageSize" in caplog.text) == is_reported
+
+
 @on_brokers("classic-defaults", "classic")
 @pytest.mark.parametrize("mode", jmsish.DeliveryMode)
 def test_browser_on_classic_finds_each_match_of_a_long_queue_once_and_in_order(server, queue, connection, mode, caplog):

@@ -82,6 +82,9 @@ public class ClassicBroker {
         String amqp = "amqp://127.0.0.1:" + arguments[0];
         broker.setDestinationPolicy(new PolicyMap());
         broker.getDestinationPolicy().put(new ActiveMQQueue("blocked.>"), limitedTo(10));
+        PolicyEntry browsed = new PolicyEntry();
+        browsed.setMaxBrowsePageSize(500);
+        broker.getDestinationPolicy().put(new ActiveMQQueue("browsed.>"), browsed);
         if (arguments.length > 3) {
             addSpecialQueues(broker, Long.parseLong(arguments[3]));
         }

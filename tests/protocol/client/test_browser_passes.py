@@ -38,10 +38,20 @@ def test_each_match_of_either_pass_is_shown_once(unselected, selected, expected,
     assert caplog.messages == []
 
 
-def test_pass_that_ends_at_the_usual_limit_is_reported(caplog):
-    assert BrowsedPeer([1] * 400, [2]).browse() == [2]
-    (warning,) = caplog.messages
-    assert "maxBrowsePageSize" in warning
+@pytest.mark.parametrize(("length", "is_reported"), [(300, False), (400, True), (401, False), (500, True)])
+def test_pass_that_ends_at_a_likely_limit_is_reported(caplog, length, is_reported):
+    assert BrowsedPeer([1] * length, [2]).browse() == [2]
+    assert ["maxBrowsePageSize" in warning for warning in caplog.messages] == [True] * is_reported
+
+
+def test_limit_is_reported_once_for_each_queue(caplog):
+    peer = BrowsedPeer([1] * 400, [2])
+    peer.browse()
+    for name in ("100%s", "q"):
+        peer.browser = ClientBrowser(peer.browser.session, Queue(name), prefetch=1000, selector="n > 1")
+        peer.run(peer.browser.session.add_consumer(peer.browser))
+        peer.browse()
+    assert [warning.split()[3] for warning in caplog.messages] == ["queue://q", "queue://100%s"]
 
 
 def test_connection_that_is_lost_between_the_passes_repeats_and_skips_nothing():
