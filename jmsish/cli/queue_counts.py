@@ -37,12 +37,12 @@ def count_queues(connection: jmsish.Connection, pattern: str | None, obstacle: s
         counts = connection._driver.run(procedure)
     except jmsish.UnsupportedFeatureError as error:
         raise CommandError(
-            f"counting queues needs the bundled broker, Artemis or RabbitMQ 4, but {obstacle}; "
+            f"counting queues needs Artemis, RabbitMQ 4 or the bundled broker's management node, but {obstacle}; "
             "use the broker's own console, or see a queue's messages with `jmsish browse URL QUEUE`"
         ) from error
     if counts is None:
         raise CommandError(
-            f"listing queues needs the bundled broker or Artemis, but {obstacle}; "
+            f"listing queues needs Artemis or the bundled broker's management node, but {obstacle}; "
             "to count one queue, give its name without wildcards: `jmsish list URL QUEUE`"
         )
     return counts
