@@ -189,7 +189,7 @@ def from_json(value: Any, description: object = None, path: str = "") -> Any:
         case {"values": dict(values), **others} if isinstance(keys := others.get("keys", {}), dict):
             if isinstance(value, dict):
                 return _restore_map(value, values, keys, path)
-        case {"each": _} | {"items": list()}:
+        case dict({"each": _} | {"items": list()}):
             if isinstance(value, list):
                 return _restore_list(value, description, path)
         case {"described": str(encoded), "text": str(text)}:
