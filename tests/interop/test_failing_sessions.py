@@ -1,5 +1,6 @@
 """Session programs whose own code fails, on each broker's default queues and on its emulation."""
 
+import threading
 import time
 import uuid
 
@@ -7,8 +8,8 @@ import pytest
 
 import jmsish
 from jmsish.client import listener_backoff
-from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, fill, on_brokers, slow
-from tests.support.failing_sessions import PROGRAMS, Broker, Program, Run, check_accounts
+from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, fill, on_brokers, slow, wait_until
+from tests.support.failing_sessions import PROGRAMS, Broker, Program, Run, check_accounts, finish
 from tests.support.jms.api import AioApi, SyncApi
 from tests.support.jms.steps import MODES
 
@@ -65,7 +66,7 @@ def emulated(server, real):
         yield real._replace(url=broker.url, create_queue=create_queue)
 
 
-@on_programs(PROGRAMS)
+@on_programs(PROGRAMS, sample=(*SAMPLE, Program("listener", "client", "raise")))
 async def test_every_message_is_accounted_for(api, real, emulated, program, caplog, monkeypatch):
     monkeypatch.setattr(listener_backoff, "_MAX_DELAY", listener_backoff._FIRST_DELAY)
     assert await check_accounts(api, real, program, caplog) == await check_accounts(api, emulated, program, caplog)
@@ -121,6 +122,53 @@ async def test_second_listener_does_not_overtake_the_failed_message(api, real, e
 
     await check(real)
     await check(emulated)
+
+
+@on_programs([Program("listener", mode, "raise") for mode in ("client", "transacted")], sample=PROGRAMS)
+async def test_batch_of_a_listener_that_raises_is_processed_once(api, real, program):
+    """The listener keeps its batch in CLIENT mode. In a transaction, the sends of the failed batch are undone."""
+    names, source, target = ["m1", "m2", "m3", "m4"], real.create_queue(), real.create_queue()
+    fill(real.url, source, names)
+    connection = await api.connect(real.url, start=False)
+    session = await connection.create_session(**MODES[program.mode])
+    producer, log = await session.create_producer(target), api.log()
+    failures = [LookupError("no such customer")]
+
+    async def listener(message):
+        if message.body == "m2" and failures:
+            if session.transacted:
+                await producer.send("half of the work")
+            raise failures.pop()
+        await producer.send(message.body)
+        if message.body == "m4":
+            await finish(session, message)
+            log.add("finished")
+
+    (await session.create_consumer(source)).listener = listener
+    await connection.start()
+    await log.wait_for("finished")
+    await connection.close()
+    assert drain_queue(real.url, target) == names
+    assert drain_queue(real.url, source) == []
+
+
+@on_brokers("classic-defaults")
+@pytest.mark.parametrize("mode", ["client", "transacted"])
+def test_failure_of_a_listener_whose_session_is_closing_is_counted(server, mode):
+    queue, is_running = server.create_queue(), threading.Event()
+    fill(server.url, queue, ["m1"])
+
+    def fail_during_the_close(message):
+        is_running.set()
+        wait_until(lambda: session._core.closing, "the close")
+        raise LookupError("no such customer")
+
+    with jmsish.connect(server.url) as connection:
+        session = connection.create_session(**MODES[mode])
+        session.create_consumer(queue).listener = fail_during_the_close
+        assert is_running.wait(TIMEOUT)
+        session.close()
+        assert connection.create_session().create_consumer(queue).receive(TIMEOUT).delivery_count == 2
 
 
 async def listen_in_one_session(api, first, second):

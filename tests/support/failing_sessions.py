@@ -35,15 +35,22 @@ class Program(NamedTuple):
         return "-".join(map(str, self))
 
     @property
+    def raises(self):
+        """Whether the failure is an exception. A mode that cannot return a message raises when asked to."""
+        return self.failure in ("raise", "block") or (self.failure == "modify" and self.mode not in EXPLICIT)
+
+    @property
     def redelivers(self):
         """Whether a failed message comes back, according to the guarantees."""
         is_automatic = self.style == "listener" and self.mode in ("auto", "dups_ok")
+        stays_open = self.style == "listener" and self.mode == "individual"
+        redelivers_after_error = is_automatic or (self.mode in (*EXPLICIT, "transacted") and not stays_open)
         return {
-            "raise": is_automatic or (self.style == "loop" and self.mode in (*EXPLICIT, "transacted")),
+            "raise": redelivers_after_error,
             "recover": is_automatic or self.mode in EXPLICIT,
             "rollback": True,
             "block": True,
-            "modify": self.mode in EXPLICIT,
+            "modify": self.mode in EXPLICIT or redelivers_after_error,
             "reject": False,
         }[self.failure]
 
@@ -100,7 +107,7 @@ class Run:
                 while not self._is_stopping:
                     if (message := await consumer.receive(timeout=0.05)) is not None:
                         await self._handle(session, message)
-            except LookupError:
+            except LookupError, jmsish.IllegalStateError:
                 pass
             await session.close()
 
@@ -192,16 +199,11 @@ async def check_accounts(api, broker, program, caplog):
     assert Counter(run.failed) == failed
     assert sorted(run.handled) == sorted(handled)
     assert dead == (given_up if broker.dead_letter_queue else [])
-    is_left_open = program.failure == "raise" and not program.redelivers
-    if is_left_open and program.mode == "individual":
-        assert queued == ["bad", "once"]
-    elif is_left_open and program.mode in ("client", "transacted") and program.sessions > 1:
-        assert set(queued) <= {"bad", "once"}  # Only a later success in the same session consumes it.
-    else:
-        assert queued == []
+    is_left_open = program.raises and not program.redelivers and program.mode == "individual"
+    assert queued == (["bad", "once"] if is_left_open else [])
     # JMS_AMQP_ACK_TYPE returns a message without those behind it, and a new session starts with the broker's order.
-    restarts = program.style == "loop" and program.failure in ("raise", "block")
-    if program.sessions == 1 and program.failure != "modify" and not restarts:
+    keeps_order = program.style == "listener" if program.raises else program.failure != "modify"
+    if program.sessions == 1 and keeps_order:
         assert run.handled == handled
     check_warnings(program, caplog.text)
     return Counter(run.failed), Counter(run.handled), dead
@@ -210,11 +212,12 @@ async def check_accounts(api, broker, program, caplog):
 def check_warnings(program, log):
     for text, is_ignored in (
         ("recover() cannot bring back", program.failure == "recover" and not program.redelivers),
-        ("JMS_AMQP_ACK_TYPE has no effect", program.failure in ACK_TYPES and program.mode not in EXPLICIT),
+        ("JMS_AMQP_ACK_TYPE has no effect", program.failure == "reject" and program.mode not in EXPLICIT),
     ):
         assert log.count(text) in (range(1, program.sessions + 1) if is_ignored else [0])
     is_delayed = "delaying further retries" in log
-    if program.style == "loop" or program.failure in ACK_TYPES or not program.redelivers:
+    sets_ack_type = program.failure in ACK_TYPES and not program.raises
+    if program.style == "loop" or sets_ack_type or not program.redelivers:
         assert not is_delayed
     elif program.sessions == 1:
         assert is_delayed

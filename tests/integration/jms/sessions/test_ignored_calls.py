@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.jms.steps import MODES, create_env, expect
+import jmsish
+from tests.support.jms.steps import MODES, create_env, describe, expect
 
 
 @pytest.mark.parametrize("mode", ["auto", "dups_ok", "none"])
@@ -46,6 +47,29 @@ async def test_ack_type_warns_once_where_it_is_ignored(api, mode, caplog):
         message.set_int_property("JMS_AMQP_ACK_TYPE", 2)
     expected = 0 if mode in ("client", "individual") else 1
     assert caplog.text.count(f"JMS_AMQP_ACK_TYPE has no effect in {mode.upper()} mode") == expected
+
+
+@pytest.mark.parametrize("mode", ["auto", "dups_ok", "none", "transacted"])
+async def test_ack_type_that_cannot_return_the_message_raises(api, mode):
+    env = await create_env(api, mode, "m1")
+    (message,) = await expect(await env.consumer(), "m1")
+    for ack_type in (3, 4, 5):
+        with pytest.raises(jmsish.IllegalStateError, match=f"INDIVIDUAL or CLIENT mode, not {mode.upper()}"):
+            message.set_int_property("JMS_AMQP_ACK_TYPE", ack_type)
+    assert "JMS_AMQP_ACK_TYPE" not in message.properties
+
+
+@pytest.mark.parametrize(("ack_type", "calls"), [(2, "m1 m2"), (4, "m1 m1[R2] m2")])
+async def test_automatic_listener_drops_a_rejected_message_and_gets_a_returned_one_again(api, ack_type, calls):
+    env, log = await create_env(api, "auto", "m1 m2"), api.log()
+
+    async def listener(message):
+        log.add(describe(message))
+        if message.body == "m1" and (ack_type == 2 or not message.jms_redelivered):
+            message.set_int_property("JMS_AMQP_ACK_TYPE", ack_type)
+
+    (await env.consumer()).listener = listener
+    assert await log.wait_for_count(len(calls.split())) == calls.split()
 
 
 @pytest.mark.parametrize("calls", ["", "acknowledge", "acknowledge commit", "commit acknowledge"])

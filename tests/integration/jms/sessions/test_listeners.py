@@ -121,6 +121,42 @@ async def test_error_redelivers_at_once_in_explicit_modes(api: Api, mode: str, c
     assert env.queue.depth == 0
 
 
+async def test_error_discards_the_sends_of_the_listeners_transaction(api: Api) -> None:
+    env = await create_env(api, "transacted", "a b", start=False)
+    producer, log = await env.session.create_producer("ledger"), api.log()
+
+    async def transfer(message: Any) -> None:
+        await producer.send(f"debit-{message.body}")
+        if describe(message) == "a":
+            raise ValueError("the first a is refused")
+        await producer.send(f"credit-{message.body}")
+        await env.session.commit()
+        log.add(message.body)
+
+    (await env.consumer()).listener = transfer
+    await env.connection.start()
+    await log.wait_for("b")
+    other = await env.another("auto")
+    await expect(await other.session.create_consumer("ledger"), "debit-a credit-a debit-b credit-b none")
+
+
+@pytest.mark.parametrize("mode", ["transacted", "client"])
+async def test_error_after_the_listener_has_settled_redelivers_nothing(api: Api, mode: str) -> None:
+    env = await create_env(api, mode, "a b", start=False)
+    log = api.log()
+
+    async def settle_and_fail(message: Any) -> None:
+        await env.settle(message)
+        log.add(describe(message))
+        raise ValueError("the audit has failed")
+
+    (await env.consumer()).listener = settle_and_fail
+    await env.connection.start()
+    assert await log.wait_for_count(2) == ["a", "b"]
+    await env.connection.close()
+    await env.queue.assert_depth(0)
+
+
 @pytest.mark.parametrize("mode", ["transacted", "client"])
 async def test_close_after_error_counts_each_message_once(api: Api, mode: str) -> None:
     env = await create_env(api, mode, "a b c", start=False)
