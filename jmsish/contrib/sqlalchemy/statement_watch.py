@@ -31,13 +31,13 @@ class StatementWatch:
     Args:
         connection: The inbox's connection.
         attempt: The attempt, which warns of a write on any other connection.
-        on_write: Called before each write on the inbox's connection.
+        on_statement: Called with each statement on the inbox's connection, except the end of a savepoint.
     """
 
-    def __init__(self, connection: Connection, attempt: Attempt, on_write: Callable[[], None]) -> None:
+    def __init__(self, connection: Connection, attempt: Attempt, on_statement: Callable[[str], None]) -> None:
         self._connection: Connection | None = connection
         self._attempt = attempt
-        self._on_write = on_write
+        self._on_statement = on_statement
         self._ended_by: BaseException | None = None
         self._server_error: BaseException | None = None
         _current.set(self)
@@ -63,8 +63,7 @@ class StatementWatch:
             self.check()  # this fails the claim's confirmation, and any statement that might commit without the claim
             if _is_idle(connection.connection.driver_connection):
                 raise transaction_ended()
-            if is_write(statement):
-                self._on_write()
+            self._on_statement(statement)
             self._attempt.access.before_statement(statement, parameters)
 
     def _on_error(self, context: ExceptionContext) -> None:
@@ -88,7 +87,7 @@ def _is_idle(driver: Any) -> bool:
     """Return whether the server's last answer said that no transaction is open. MySQL's errors do not say."""
     if hasattr(getattr(driver, "info", None), "transaction_status"):  # psycopg
         return bool(driver.info.transaction_status == 0)
-    if isinstance(status := getattr(driver, "server_status", None), int):  # PyMySQL
+    if isinstance(status := getattr(driver, "server_status", None), int):  # PyMySQL and asyncmy
         return not status & 1  # SERVER_STATUS_IN_TRANS
     return getattr(driver, "in_transaction", None) is False  # SQLite
 

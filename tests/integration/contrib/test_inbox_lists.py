@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from jmsish.contrib.list_claim import ListClaim
+from jmsish.contrib.sqlalchemy.list_guard import is_read
 from tests.support.scenarios.outbox.inbox_list_scenarios import (
     ListScenarios,
     commit_on_driver,
@@ -60,3 +61,22 @@ def test_key_that_is_not_hexadecimal_never_becomes_part_of_a_statement():
     with pytest.raises(ValueError, match="hexadecimal"):
         ListClaim({"ab": None, "it's": None}, 0, ()).insert(sql)
     assert statements == []
+
+
+@pytest.mark.parametrize(
+    ("statement", "expected"),
+    [
+        ("SELECT meter.id FROM meter WHERE meter.id IN (%(id_1)s, %(id_2)s) FOR UPDATE", True),
+        ("WITH latest AS (SELECT max(at) FROM reading) SELECT count(*) FROM latest;", True),
+        ("SAVEPOINT sa_savepoint_1", True),
+        ("CALL store(1)", False),
+        ("SELECT store(1)", False),
+        ('SELECT * FROM "Store" (1)', False),
+        ("SELECT billing.count(1)", False),
+        ("SELECT * INTO copy FROM meter", False),
+        ("SELECT 1; TRUNCATE meter", False),
+        ("WITH gone AS (DELETE FROM meter RETURNING id) SELECT * FROM gone", False),
+    ],
+)
+def test_only_a_query_without_an_unknown_function_counts_as_a_read(statement, expected):
+    assert is_read(statement) == expected

@@ -20,7 +20,7 @@ from tests.support.scenarios.outbox.held_claim_scenarios import (
     read_reports,
 )
 from tests.support.scenarios.outbox.inbox_list_scenarios import MySQLListScenarios
-from tests.support.scenarios.outbox.inbox_scenarios import MySQLInboxScenarios
+from tests.support.scenarios.outbox.inbox_scenarios import MySQLInboxScenarios, publish, run_until
 from tests.support.scenarios.outbox.server_fault_scenarios import ServerFaultScenarios
 from tests.support.scenarios.outbox.server_scenarios import MySQLRelayScenarios
 from tests.support.scenarios.outbox.session_scenarios import AsyncSessionScenarios, ServerSessionScenarios
@@ -38,6 +38,8 @@ QUICK = (
     "test_repeat_is_skipped",
     "test_repeats_are_left_out_of_a_list_and_logged",
     "test_list_commits_while_an_unrelated_one_is_running",
+    "test_undoing_one_message_through_the_session_keeps_the_others",
+    "test_rollback_of_a_write_that_is_not_evident_halves_the_list",
     "test_real_deadlock_costs_no_attempt",
     "test_server_that_becomes_read_only_during_a_handler_costs_no_attempt",
     "test_swallowed_deadlock_does_not_acknowledge_a_rolled_back_message",
@@ -130,6 +132,32 @@ def test_held_claim_is_recognised_if_the_client_gives_up_first(database_server, 
             session = holder.scalar(sqlalchemy.text("SELECT connection_id()"))
             report = wait_for(lambda: read_reports(caplog))[0]
     assert (f"probably session {session} from" in report) == (user == "root")
+
+
+@pytest.mark.parametrize("driver", ["pymysql", "asyncmy"])
+def test_send_after_a_handlers_own_rollback_in_autocommit_is_not_kept(database_server, broker, driver):
+    url, is_async = database_server.create_database(), driver == "asyncmy"
+    with closing(AsyncSQLAlchemyProject(url, driver) if is_async else SQLAlchemyProject(url)) as project:
+        project.reconnect(isolation_level="AUTOCOMMIT")
+        engine = getattr(project.app_engine, "sync_engine", project.app_engine)
+        sqlalchemy.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
+        worker = project.worker(broker.url)
+
+        @worker.listener("orders", middleware=[project.inbox], max_attempts=1)
+        def bill(ending: str, context):
+            db = context.state["db"]
+            project.execute(context, "ROLLBACK" if ending == "fail" else "SELECT 1")
+            if ending in ("commit", "rollback"):
+                getattr(db, ending)()
+            project.outbox.send(db, ending, "invoice")
+            db.flush()
+            if ending == "fail":
+                raise ValueError("invalid")
+
+        publish(broker, "orders", "return", "fail", "commit", "rollback")
+        assert run_until(worker, 4).dead_lettered == 1
+        destinations = project.sql("SELECT destination FROM jmsish_outbox ORDER BY id")
+        assert destinations == ["queue://return", "queue://commit", "queue://rollback"]
 
 
 @pytest.mark.slow

@@ -92,6 +92,8 @@ class TestListsQuickly:
     test_repeats = PostgreSQLListScenarios.test_repeats_are_left_out_of_a_list_and_logged
     test_statements = PostgreSQLListScenarios.test_list_costs_a_fixed_number_of_statements
     test_early_commit = PostgreSQLListScenarios.test_early_commit_dead_letters_the_list_until_it_is_replayed
+    test_undoing = PostgreSQLListScenarios.test_undoing_one_message_through_the_session_keeps_the_others
+    test_hidden_write = PostgreSQLListScenarios.test_rollback_of_a_write_that_is_not_evident_halves_the_list
     test_overlap = PostgreSQLListScenarios.test_overlapping_lists_wait_for_each_other_without_a_pause
 
 

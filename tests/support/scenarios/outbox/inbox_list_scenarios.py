@@ -4,7 +4,7 @@ A message's body is also its ID, and the name of its effect.
 """
 
 import uuid
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 
 import pytest
 import sqlalchemy
@@ -15,7 +15,7 @@ from jmsish.contrib.inbox import inbox_key
 from jmsish.contrib.table_access import TableAccess
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, take, wait_for
-from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
+from tests.support.outbox.projects import AsyncSQLAlchemyProject, InboxRecord, SQLAlchemyProject
 from tests.support.scenarios.list_scenarios import report, spell
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, read_keys, run_until
 from tests.support.scenarios.outbox.transaction_scenarios import (
@@ -65,6 +65,56 @@ def store(project, broker, names, *arguments, **options):
     return run_until(worker, len(names)), spell(calls)
 
 
+def store_in_session(project, broker, act, *middleware):
+    """Handle a backlog of four with `act(names, session)`, and return the calls."""
+    skip_django(project)
+    send(broker, "abcd")
+    worker, calls = project.worker(broker.url), []
+
+    @worker.listener("orders", middleware=[project.inbox, *middleware], list_size=8, max_attempts=1)
+    def handle(names: list[str], context):
+        calls.append(names)
+        act(names, context.state["db"])
+
+    assert run_until(worker, 4).processed == 4
+    return spell(calls)
+
+
+def insert(db, name):
+    db.execute(sqlalchemy.text("INSERT INTO effects VALUES (:name)"), {"name": name})
+
+
+def roll_back(db):
+    db.rollback()
+
+
+def roll_back_after_a_duplicate(db):
+    try:
+        db.execute(sqlalchemy.insert(InboxRecord), [{"key": "twice", "expires_at": 0}] * 2)
+    except sqlalchemy.exc.IntegrityError:
+        db.rollback()
+
+
+def leave_a_block_with_an_error(db):
+    with suppress(KeyError), db:
+        raise KeyError
+
+
+UNDOINGS = [roll_back, roll_back_after_a_duplicate, leave_a_block_with_an_error]
+
+
+def create_hidden_insert(project):
+    """Return a statement that inserts the effect `:name` and does not look like an INSERT."""
+    if project.vendor == "sqlite":
+        return "/* one */ /* two */ INSERT/**/INTO effects VALUES (:name)"
+    if project.vendor == "mysql":
+        project.sql("CREATE PROCEDURE add_effect(value TEXT) INSERT INTO effects VALUES (value)")
+        return "CALL add_effect(:name)"
+    body = "BEGIN INSERT INTO effects VALUES (value); END"
+    project.sql(f"CREATE OR REPLACE FUNCTION add_effect(value TEXT) RETURNS void AS '{body}' LANGUAGE plpgsql")
+    return "SELECT add_effect(:name)"
+
+
 def once(act):
     """Return a function that acts only in the first call."""
     pending = [act]
@@ -85,6 +135,11 @@ def replay(broker, count):
 def takes_lists(middleware):
     middleware.takes_lists = True
     return middleware
+
+
+def skip_django(project):
+    if not isinstance(project, SQLAlchemyProject):
+        pytest.skip("Django allows no rollback inside atomic")
 
 
 def skip_asyncio(project):
@@ -262,16 +317,91 @@ class ListScenarios:
         health, calls = store(project, broker, "abcd", once(roll_back))
         assert (calls, health.failures, project.effects, project.waiting) == ("abcd ab cd", 0, list("abcd"), 4)
 
-    def test_rollback_of_the_session_halves_the_list(self, project, broker):
-        if not isinstance(project, SQLAlchemyProject):
-            pytest.skip("Django allows no rollback inside atomic")
+    @pytest.mark.parametrize("undo", UNDOINGS)
+    def test_undoing_one_message_through_the_session_keeps_the_others(self, project, broker, undo):
+        def insert_each(names, db):
+            for name in names:
+                insert(db, name)
+                if name == "c":
+                    undo(db)
 
-        def start_again(names, context):
-            if "c" in names:
-                context.state["db"].rollback()
+        calls = store_in_session(project, broker, insert_each)
+        assert (project.effects, calls) == (list("abd"), "abcd ab cd c d")
 
-        store(project, broker, "abc", start_again)
-        assert (sorted(project.effects), len(read_keys(project))) == (["a", "b"], 3)
+    def test_rollback_of_unflushed_changes_halves_the_list(self, project, broker):
+        def add_each(names, db):
+            db.add_all(InboxRecord(key=name, expires_at=FAR_FUTURE) for name in names)
+            if "d" in names:
+                db.rollback()
+
+        store_in_session(project, broker, add_each)
+        assert [key for key in "abcd" if key in read_keys(project)] == list("abc")
+
+    def test_rollback_of_a_write_that_is_not_evident_halves_the_list(self, project, broker):
+        skip_django(project)
+        statement = create_hidden_insert(project)
+
+        def insert_each(names, db):
+            for name in names:
+                db.execute(sqlalchemy.text(statement), {"name": name})
+            if "d" in names:
+                db.rollback()
+
+        store_in_session(project, broker, insert_each)
+        assert project.effects == list("abc")
+
+    def test_rollback_of_a_write_on_the_driver_halves_the_list(self, project, broker):
+        def insert_each(names, db):
+            with closing(db.connection().connection.cursor()) as cursor:
+                for name in names:
+                    cursor.execute(f"INSERT INTO effects VALUES ('{name}')")
+            if "d" in names:
+                db.rollback()
+
+        store_in_session(project, broker, insert_each)
+        assert project.effects == list("abc")
+
+    def test_rollback_that_only_ends_a_read_takes_one_call(self, project, broker):
+        def read_and_insert(names, db):
+            for name in names:
+                db.scalar(sqlalchemy.text("SELECT count(*) FROM effects WHERE name IN ('a', 'b')"))
+                db.get(InboxRecord, name)
+                db.rollback()
+                insert(db, name)
+                db.commit()
+
+        calls = store_in_session(project, broker, read_and_insert)
+        assert (project.effects, calls) == (list("abcd"), "abcd")
+
+    def test_rollback_of_a_nested_transaction_takes_one_call(self, project, broker):
+        def insert_each(names, db):
+            for name in names:
+                with suppress(KeyError), db.begin_nested():
+                    insert(db, name)
+                    if name == "c":
+                        raise KeyError
+
+        calls = store_in_session(project, broker, insert_each)
+        assert (project.effects, calls) == (list("abd"), "abcd")
+
+    def test_rollback_in_a_call_that_middleware_repeats_does_not_halve_the_list(self, project, broker):
+        failures = [KeyError()]
+
+        @takes_lists
+        def retry(context, call_next):
+            with suppress(KeyError):
+                return call_next()
+            return call_next()
+
+        def fail_once(names, db):
+            for name in names:
+                insert(db, name)
+            if failures:
+                db.rollback()
+                raise failures.pop()
+
+        calls = store_in_session(project, broker, fail_once, retry)
+        assert (project.effects, calls) == (list("abcd"), "abcd abcd")
 
     def test_sends_inherit_nothing_from_any_replayed_message(self, project, broker):
         def fail(names, context):

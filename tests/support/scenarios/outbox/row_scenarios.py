@@ -14,6 +14,7 @@ from sqlmodel import Field, Relationship, Session, SQLModel, select
 import jmsish
 from jmsish.contrib import decode_row
 from tests.support.app import TIMEOUT
+from tests.support.scenarios.outbox.session_scenarios import handle
 
 SOLD = {"id": 1, "stock": 99, "changed": "yes", "cost": 7, "box_id": None}
 """The row after `sell`."""
@@ -110,6 +111,44 @@ class _CommonScenarios:
 
         with worker, jmsish.JMSTemplate(broker.url) as jms:
             assert jms.request("sales", "1", timeout=TIMEOUT).json() == SOLD
+
+    def handle_sale(self, project, broker, finish):
+        """Change a row under the inbox, call `finish(article, context)`, and return the bodies of the sends."""
+
+        def work(context):
+            article = context.state["db"].get(Article, 1)
+            article.stock = Article.stock - 1
+            finish(article, context)
+
+        project.pretend_relay()
+        assert handle(project, broker, project.inbox, work, max_attempts=1).processed == 1
+        return [decode_row(row).json() for row in project.stored_rows()]
+
+    def test_row_can_be_sent_after_the_handlers_own_commit(self, project, broker):
+        def commit_and_send(article, context):
+            context.state["db"].commit()
+            context.send("stock", json=article)
+
+        assert self.handle_sale(project, broker, commit_and_send) == [SOLD]
+
+    def test_row_can_be_sent_from_a_commit_hook_under_the_inbox(self, project, broker):
+        def send_later(article, context):
+            event.listen(context.state["db"], "after_commit", lambda _: context.send("stock", json=article))
+
+        assert self.handle_sale(project, broker, send_later) == [SOLD]
+
+    def test_before_commit_listener_under_the_inbox_sees_the_unflushed_changes(self, project, broker):
+        def announce_changes(article, context):
+            db = context.state["db"]
+            event.listen(db, "before_commit", lambda _: context.send("stock", json=len(db.dirty)), once=True)
+            db.commit()
+
+        assert self.handle_sale(project, broker, announce_changes) == [1]
+
+    def test_handler_without_a_commit_or_hook_reloads_no_row(self, project, broker):
+        articles = []
+        self.handle_sale(project, broker, lambda article, context: articles.append(article))
+        assert "changed" in sqlalchemy.inspect(articles[0]).expired_attributes
 
 
 class RowScenarios(_CommonScenarios):

@@ -10,6 +10,7 @@ from sqlalchemy.dialects import mysql
 
 from jmsish.contrib.sqlalchemy import Outbox, metadata
 from tests.support.app import TIMEOUT, take_bodies, wait_for
+from tests.support.scenarios.outbox.session_scenarios import Effect, OtherBase, OtherEffect, handle
 
 
 def create_tables_together(engines):
@@ -52,6 +53,23 @@ class SetUpScenarios:
         project.outbox.create_tables()
         assert project.waiting == 1
         assert relay.health.outbox == f"{project.engine.url.database}.{schema}"
+
+    def test_sessions_own_schema_map_applies_to_each_bind_under_the_inbox(self, project, broker, create_schema):
+        schema = create_schema()
+        options = {"schema_translate_map": {None: schema}}
+        Effect.metadata.create_all(project.engine.execution_options(**options))
+        binds = {OtherBase: project.engine.execution_options(logging_token="other")}
+        factory = project.sessionmaker(project.engine, binds=binds, execution_options=options)
+
+        def work(context):
+            for row in Effect(name="a"), OtherEffect(name="b"), Effect(name="c"):
+                context.state["db"].add(row)
+                context.state["db"].flush()
+
+        handle(project, broker, Outbox(project.engine, sessionmaker=factory).inbox, work)
+        assert project.effects == []
+        with project.engine.connect() as connection:
+            assert connection.scalar(sqlalchemy.text(f"SELECT count(*) FROM {schema}.effects")) == 3
 
     def test_relay_does_not_need_the_applications_pool(self, project, broker):
         engine = sqlalchemy.create_engine(project.engine.url, pool_size=1, max_overflow=0, pool_timeout=2 * TIMEOUT)
