@@ -50,11 +50,16 @@ class Field(NamedTuple):
         return not is_taken and all(isinstance(key, str) for key in self.shortest_path)
 
 
+class UnresolvedAnnotation(TypeError):
+    """The annotation of a field names something that is not defined at run time."""
+
+
 class Schema:
     """A type's pydantic ``TypeAdapter`` and core schema.
 
     Raises:
         ImportError: pydantic is not installed.
+        UnresolvedAnnotation: The type, or one within it, has a field whose annotation cannot be evaluated.
         TypeError: pydantic does not support the type. Its newer releases raise a ``RuntimeError``.
     """
 
@@ -65,10 +70,12 @@ class Schema:
             raise ImportError(f"decoding JSON into a type requires pydantic 2: {install_hint('pydantic')}") from error
         try:
             self.adapter: TypeAdapter[Any] = TypeAdapter(target)
+            self.adapter.rebuild()  # This completes a deferred schema, and raises for an undefined name.
         except NameError as error:
-            raise TypeError(f"cannot resolve the annotations of {target!r}: {error}") from error
-        # This read completes a deferred schema, and raises if the type has an unresolved forward reference.
-        self.adapter.core_schema["type"]
+            raise UnresolvedAnnotation(
+                f"cannot resolve the name {error.name!r} in the fields of {target!r}: define or import it at module "
+                "level, outside TYPE_CHECKING"
+            ) from error
         self.root: Node = dict(self.adapter.core_schema)
         self.definitions: dict[str, Node] = {}
         self._fields: dict[int, list[Field]] = {}
