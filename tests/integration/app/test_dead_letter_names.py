@@ -4,6 +4,7 @@ import pytest
 
 import jmsish
 from tests.support.app import run_until, take_bodies
+from tests.support.scenarios.enum_scenarios import create_member
 
 
 def fail(message):
@@ -46,3 +47,13 @@ def test_copy_of_a_dead_letter_for_a_topic_has_the_same_queue(app):
     with jmsish.EmbeddedBroker(profile="artemis") as broker:
         dead_letter_one(app, broker, "billing/subscriptions/renewed", dead_letter="topic://failures")
         assert take_bodies(broker.url, "billing/subscriptions/renewed.dead") == ["a"]
+
+
+def test_copy_of_a_dead_letter_for_a_pattern_is_named_after_the_value_of_an_enum(app):
+    topic = create_member()
+    with jmsish.EmbeddedBroker(profile="artemis") as broker:
+        worker = app.Worker(broker.url)
+        worker.listener(jmsish.Topic("orders.#"), max_attempts=1, dead_letter=jmsish.Topic(topic))(fail)
+        with worker, jmsish.JMSTemplate(broker.url) as template:
+            template.send(jmsish.Topic("orders.new"), "a")
+            assert take_bodies(broker.url, f"{topic.value}.dead") == ["a"]

@@ -18,7 +18,7 @@ import jmsish.aio
 from jmsish.app import DependencyDown
 from jmsish.app.health import MAX_ERROR_NAMES
 from jmsish.otel import Telemetry
-from tests.support.app import TIMEOUT, run_until, wait_for
+from tests.support.app import TIMEOUT, run_until, take, wait_for
 
 tenant = ContextVar("tenant", default=None)
 
@@ -220,3 +220,17 @@ def test_failed_task_group_does_not_turn_a_later_failure_or_wait_into_a_stop(bro
 
     asyncio.run(main())
     assert (worker.health.failures, worker.health.processed) == (2 * max_attempts, 1)
+
+
+def test_dead_letter_names_the_errors_of_a_task_group(worker, broker, jms):
+    @worker.listener("in", max_attempts=1)
+    def handle(body: str):
+        raise ExceptionGroup("outer", [KeyError("sku"), ExceptionGroup("inner", [ValueError("no stock")])])
+
+    jms.send("in", "a")
+    with worker:
+        (letter,) = take(broker.url, "in.dead")
+    assert letter.properties["jmsish_error"] == (
+        "ExceptionGroup: outer (2 sub-exceptions): KeyError: 'sku'; "
+        "ExceptionGroup: inner (1 sub-exception): ValueError: no stock"
+    )

@@ -12,7 +12,7 @@ from tests.support.cli.subscriptions import unique
 
 
 def create_member():
-    """Return a member that is formatted as `Name.MEMBER`, instead of as its value."""
+    """Return a member that an f-string shows as `Name.MEMBER`, instead of as its value."""
     (member,) = Enum("Name", {unique("MEMBER"): unique("value")}, type=str)
     return member
 
@@ -41,7 +41,7 @@ class EnumScenarios:
 
     def test_dead_letter_is_replayed_to_its_queue(self, url):
         queue = create_member()
-        message = replay(url, queue, f"{queue}.dead")
+        message = replay(url, queue, f"{queue.value}.dead")
         assert message.properties[ORIGINAL_DESTINATION] == f"queue://{queue.value}"
         assert is_replayed(message, jmsish.Queue(queue))
 
@@ -53,7 +53,7 @@ class EnumScenarios:
         topic = jmsish.Topic(create_member())
         name = create_member()
         client_id = create_member() if has_client_id else None
-        message = replay(url, topic, f"{name}.dead", client_id, subscription=name, durable=durable, shared=shared)
+        message = replay(url, topic, f"{name.value}.dead", client_id, subscription=name, durable=durable, shared=shared)
         assert is_replayed(message, topic)
 
     def test_queue_is_purged(self, url):
