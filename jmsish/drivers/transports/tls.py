@@ -18,7 +18,7 @@ from jmsish.drivers.piped_files import as_regular_file
 ALPN: Final = "amqp"
 """The protocol name negotiated by ALPN (RFC 7301), which lets one port serve several protocols."""
 
-STRICT_FAILURES: Final = frozenset({78, *range(80, 94)})
+STRICT_FAILURES: Final = frozenset({78, *range(80, 95)})
 """The values of ``X509_V_ERR_*`` that OpenSSL reports only under ``VERIFY_X509_STRICT``."""
 STRICT_ADVICE: Final = (
     "only Python's strict X.509 check refuses that: reissue the certificate, pass the CA's file as tls_ca (--ca), or "

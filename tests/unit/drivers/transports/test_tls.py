@@ -6,11 +6,14 @@ import logging
 import socket
 import ssl
 import threading
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 import trustme
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from jmsish.drivers.transports import tls as tls_contexts
 from jmsish.drivers.transports.tcp import connect_tcp
@@ -333,3 +336,54 @@ def test_renegotiation_is_disabled(tmp_path: Path) -> None:
     authority().issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(str(file))
     context = tls_contexts.server_context(str(file))
     assert context.options & ssl.OP_NO_RENEGOTIATION and context.minimum_version == ssl.TLSVersion.TLSv1_2
+
+
+# A private CA without the key usage extension, as `keytool` and `openssl req -x509` create it.
+
+
+def create_plain_authority(path: Path) -> ssl.SSLContext:
+    """Write the CA's certificate to the path, and return a server context with a certificate that it has issued."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name.from_rfc4514_string("CN=Plain CA")
+    now = datetime.now(UTC)
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(days=1), now + timedelta(days=1))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .sign(key, hashes.SHA256())
+    )
+    encoding = serialization.Encoding.PEM
+    path.write_bytes(certificate.public_bytes(encoding))
+    key_text = key.private_bytes(encoding, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.CA.from_pem(path.read_bytes(), key_text).issue_cert("localhost").configure_cert(context)
+    return context
+
+
+def test_plain_authority_is_accepted_as_tls_ca(tmp_path: Path) -> None:
+    server = create_plain_authority(tmp_path / "ca.pem")
+    server_codec, client_codec = codecs(server, tls_contexts.client_context(ca=str(tmp_path / "ca.pem")))
+    handshake(server_codec, client_codec)
+    assert client_codec.established
+
+
+@pytest.mark.parametrize(("trusted", "host"), [("other.pem", "localhost"), ("ca.pem", "elsewhere.example")])
+def test_plain_authority_vouches_only_for_its_own_certificates(tmp_path: Path, trusted: str, host: str) -> None:
+    server = TlsCodec(create_plain_authority(tmp_path / "ca.pem"), server_side=True)
+    create_plain_authority(tmp_path / "other.pem")
+    client = TlsCodec(tls_contexts.client_context(ca=str(tmp_path / trusted)), server_hostname=host)
+    with pytest.raises(TlsFailure, match="the certificate was not accepted") as failure:
+        handshake(server, client)
+    assert "strict" not in str(failure.value)
+
+
+def test_strict_check_of_the_systems_authorities_names_cures_that_work(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = create_plain_authority(tmp_path / "ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    context = tls_contexts.client_context()
+    with pytest.raises(TlsFailure, match=r"key usage extension; .*tls_ca.*VERIFY_X509_STRICT"):
+        handshake(*codecs(server, context))
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    handshake(*codecs(server, context))
