@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import logging
 import re
+import traceback
+from collections.abc import Iterator
 
 LOGGERS = ("jmsish.app", "jmsish.broker", "jmsish.client", "jmsish.drivers", "jmsish.frames", "jmsish.trace")
 # C0 and C1 controls, line separators and bidirectional overrides.
 _CONTROLS = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]")
+_INDENT = "    "
 
 
 def escape_controls(text: str, keep: str = "") -> str:
@@ -31,7 +34,27 @@ def _escape_record(record: logging.LogRecord) -> bool:
         keep = "\n" if getattr(record, "multiline", False) else ""
         record.msg, record.args = escape_controls(message, keep), ()
     if record.exc_info:
-        traceback = logging.Formatter().formatException(record.exc_info)
-        if (escaped := escape_controls(traceback, keep="\n\t")) != traceback:
-            record.exc_text = escaped
+        parts = traceback.format_exception(*record.exc_info)
+        escaped = escape_controls("".join(_indent_texts(parts)), keep="\n\t")
+        if escaped != "".join(parts):
+            record.exc_text = escaped.removesuffix("\n")
     return True
+
+
+def _indent_texts(parts: list[str]) -> Iterator[str]:
+    """Indent the later lines of each exception's text, and its notes, so that none looks like a log record.
+
+    Python itself indents everything within an exception group.
+    """
+    has_passed_text = False
+    for part in parts:
+        if part.startswith("\n") and part.strip():  # the sentence between two exceptions of a chain
+            has_passed_text = False
+            yield part
+        elif has_passed_text:  # a line of a note
+            yield _INDENT + part
+        elif part.startswith((" ", "Traceback (")):  # a SyntaxError quotes the text that it could not parse here
+            yield re.sub(r"\n(?=\S)", "\n" + _INDENT, part)
+        else:
+            has_passed_text = True
+            yield re.sub(r"\n(?=.)", "\n" + _INDENT, part)
