@@ -12,6 +12,7 @@ from jmsish.broker.config.listeners import PROTOCOLS, check_origin, check_pem_pa
 from jmsish.drivers.transports.tcp import address_text, is_loopback
 from jmsish.drivers.transports.tls import ServerCertificates
 from jmsish.drivers.transports.websocket import ServerWebSocket
+from jmsish.options.validators import check_host_length
 
 Tls = ssl.SSLContext | ServerCertificates | None
 
@@ -49,6 +50,7 @@ def check_listen(host: object, port: object) -> None:
     """Raise TypeError or ValueError for an invalid host or port."""
     if not isinstance(host, str):
         raise TypeError(f"host must be a str, not {type(host).__name__}")
+    check_host_length("host", host)
     if isinstance(port, bool) or not isinstance(port, int):
         raise TypeError(f"port must be an int, not {type(port).__name__}")
     if not 0 <= port <= 65535:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from jmsish.options.validators import INVALID_HOST_CHARACTER, SURROGATE, PicklableFields, Validator
+from jmsish.options.validators import INVALID_HOST_CHARACTER, SURROGATE, PicklableFields, Validator, check_host_length
 
 
 @dataclass(frozen=True)
@@ -40,6 +40,7 @@ def read_proxy(name: str, url: str) -> Proxy:
     if address is None:
         raise ValueError(f"{requirement}, with a port from 1 to 65535 and any IPv6 address in brackets")
     host, port = address
+    check_host_length(f"the host name of {name}", host)
     if parts.scheme != "http":
         raise ValueError(f"{requirement}; the scheme {parts.scheme!r} is not supported")
     if (

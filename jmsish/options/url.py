@@ -15,7 +15,7 @@ from jmsish.options.failover import FAILOVER_FIELDS, FailoverOptions
 from jmsish.options.keywords import Password
 from jmsish.options.parameters import read_parameter
 from jmsish.options.suggestions import closest_name
-from jmsish.options.validators import INVALID_HOST_CHARACTER, PicklableFields
+from jmsish.options.validators import INVALID_HOST_CHARACTER, PicklableFields, check_host_length
 from jmsish.profiles.shared_access import is_connection_string, read_connection_string
 
 _DEFAULT_PORTS = {"amqp": 5672, "amqps": 5671, "amqpws": 80, "amqpwss": 443}
@@ -36,6 +36,7 @@ _URL_SEPARATOR = re.compile(r",(?=\s*(?:[a-z][\w+.-]*://|Endpoint=))", re.I)
 _NEXT_URL = re.compile(rf"[;,]\s*(?:{'|'.join(map(re.escape, (*_SCHEMES, *_SCHEME_ALIASES)))})://", re.I)
 # A password may contain a separator too, so it takes a whole address before one to make a list.
 _URL_LIST = re.compile(rf"(?:^[\w+]+://|@)(?:\[[:.%\w]+\]|[\w.-]+)(?::\d+)?(?:/[^@;,\s]*)?\s*{_NEXT_URL.pattern}", re.I)
+_MAX_URL_LENGTH = 262_144  # leaves room for a token in each URL of a failover list
 _LIST_ADVICE = "it lists several brokers; use failover:(amqp://a,amqp://b), with commas"
 
 
@@ -157,6 +158,8 @@ def parse_url(
     """
     if not isinstance(url, str):
         raise TypeError(f"a URL must be a str such as 'amqp://host' or broker.url, not {type(url).__name__}")
+    if len(url) > _MAX_URL_LENGTH:
+        raise ValueError(f"the URL is {len(url)} characters long: the limit is {_MAX_URL_LENGTH}")
     # After a query, a trailing space could belong to a password.
     url = url.removeprefix("\ufeff").lstrip().rstrip("\r\n" if "?" in url else None)
     reconnect = _take(options, FAILOVER_FIELDS)
@@ -308,6 +311,7 @@ class _Parser:
         host, port = match["ipv6"] or match["host"], match["port"]
         if not host:
             raise self._error(url, "the host is missing")
+        check_host_length("the URL's host name", host)
         if port is None:
             return {"host": host, "port": _DEFAULT_PORTS[scheme]}
         if not (port.isascii() and port.isdigit() and 0 < int(port) <= 0xFFFF):

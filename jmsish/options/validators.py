@@ -168,6 +168,13 @@ def _read_flag(name: str, text: str) -> bool:
     return text.lower() == "true"
 
 
+def check_host_length(name: str, host: str | None) -> str | None:
+    """Return a host name, or raise ValueError if it is longer than DNS allows (RFC 1035, 2.3.4)."""
+    if host is not None and len(host) > _MAX_HOST_BYTES:
+        raise ValueError(f"{name} is {len(host)} characters long: the limit is {_MAX_HOST_BYTES}")
+    return host
+
+
 def _check_vhost(name: str, value: Any) -> str | None:
     text = _check_text(name, value)
     if text is not None and len(text.encode()) > _MAX_HOST_BYTES:
@@ -228,6 +235,7 @@ TEXT = Validator(_check_text)
 VHOST = Validator(_check_vhost)
 NON_EMPTY = Validator(_check_non_empty)
 """A path or host name. An empty one, typically from an unset variable, must not silently select the default."""
+HOST = Validator(lambda name, value: check_host_length(name, _check_non_empty(name, value)))
 LABEL = Validator(lambda name, value: _check_text(name, _check_non_empty(name, value)))
 NAMES = Validator(_check_names)
 CALLABLE = Validator(_check_callable, _keyword_only)

@@ -10,6 +10,8 @@ from jmsish.broker.config.settings import MAX_LONG, is_number
 from jmsish.broker.config.suggestions import suggest_name
 from jmsish.errors import InvalidSelectorError
 
+MAX_DEPTH = 200
+
 
 class ConfigurationError(ValueError):
     """The broker configuration is invalid.
@@ -184,6 +186,17 @@ class ConfigTable:
     @property
     def _prefix(self) -> str:
         return f"{self.location[:-1]}." if self.location.startswith("[") else "["
+
+
+def check_depth(config: object) -> None:
+    """Raise ConfigurationError for nesting that would exhaust the stack when a value is compared or shown."""
+    level = [config]
+    for _ in range(MAX_DEPTH):
+        # Following each container once keeps this quick if the configuration repeats or contains itself.
+        containers = {id(each): each for each in level if isinstance(each, (Mapping, list, tuple))}.values()
+        level = [item for each in containers for item in (each.values() if isinstance(each, Mapping) else each)]
+    if level:
+        raise ConfigurationError([f"the configuration is nested too deeply: the limit is {MAX_DEPTH} levels"])
 
 
 def _describe(key: str, value: object) -> str:
