@@ -131,6 +131,27 @@ def test_exit_with_an_embedded_broker_is_quiet():
     assert run_program(IMPORTS, program).stderr == ""
 
 
+def test_broker_can_be_stopped_by_a_finalizer_at_exit(tmp_path):
+    program = f"""
+        class Service:
+            def __init__(self):
+                self.broker = jmsish.EmbeddedBroker(store={str(tmp_path)!r})
+                self.broker.start()
+                with jmsish.JMSTemplate(self.broker.listen().url) as jms:
+                    jms.send("orders", "a")
+
+            def __del__(self):
+                self.broker.stop()
+                print("stopped")
+
+        service = Service()
+    """
+    result = run_program(IMPORTS, program)
+    assert (result.stdout, result.stderr) == ("stopped\n", "")
+    with jmsish.EmbeddedBroker(store=tmp_path) as broker:
+        assert broker.queue("orders").depth == 1
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_close_from_a_signal_handler_ends_receive(transport):
