@@ -40,6 +40,7 @@ async def test_send_span_attributes(api: Api, recorder: Recorder) -> None:
     }  # fmt: skip
     assert attributes == {
         "messaging.system": "jms",
+        "messaging.system.name": "jms",
         "messaging.operation.name": "send",
         "messaging.operation.type": "send",
         "messaging.destination.name": "orders",
@@ -321,3 +322,13 @@ async def test_uninstrumented_connection_uses_plain_classes(api: Api) -> None:
     producer = await session.create_producer(ORDERS)
     producer_class = type(unwrap(producer))
     assert "Traced" not in producer_class.__name__ and "otel" not in producer_class.__module__
+
+
+async def test_service_bus_has_another_name_in_the_newer_attribute(api: Api, recorder: Recorder) -> None:
+    api.start_broker(profile="servicebus").declare_queue("orders")
+    connection = await connect_instrumented(api, recorder)
+    session = await connection.create_session()
+    await (await session.create_producer(ORDERS)).send("one")
+    attributes = recorder.span("send orders").attributes or {}
+    assert attributes["messaging.system"] == "servicebus"
+    assert attributes["messaging.system.name"] == "azure.servicebus"
