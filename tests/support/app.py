@@ -13,6 +13,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import jmsish.aio
+from jmsish.client.producer import ClientProducer
 from jmsish.sync.worker.unit import Unit
 
 TIMEOUT = 60
@@ -117,6 +118,18 @@ def record_waits(monkeypatch):
     waits, wait = [], Unit._back_off
     monkeypatch.setattr(Unit, "_back_off", lambda *arguments: waits.append(wait(*arguments)))
     return waits
+
+
+def record_producers(monkeypatch):
+    """Return the list of the destinations of all producers that are created from now on."""
+    destinations = []
+
+    def record(producer, session, destination, create=ClientProducer.__init__):
+        destinations.append(destination)
+        create(producer, session, destination)
+
+    monkeypatch.setattr(ClientProducer, "__init__", record)
+    return destinations
 
 
 def run_until(worker, **counts):

@@ -7,7 +7,7 @@ import pytest
 import jmsish
 from jmsish.app.settings import ConnectionSettings
 from jmsish.options import parse_url
-from tests.support.app import TIMEOUT, take, take_bodies, wait_for
+from tests.support.app import TIMEOUT, record_producers, take, take_bodies, wait_for
 
 
 def test_concurrent_sends_share_one_connection(app, broker):
@@ -156,3 +156,16 @@ def test_url_timeout_overrides_default():
 def test_invalid_send_arguments(jms, arguments):
     with pytest.raises(TypeError):
         jms.send("q", **arguments)
+
+
+@pytest.mark.parametrize("arguments", [{"body": "\ud83d"}, {"body": "a", "properties": {"name": "\ud83d"}}])
+def test_unpaired_surrogate_is_a_format_error(jms, arguments):
+    with pytest.raises(jmsish.MessageFormatError, match="cannot be encoded as UTF-8"):
+        jms.send("orders", **arguments)
+
+
+def test_producers_of_many_destinations_are_kept(jms, monkeypatch):
+    attached = record_producers(monkeypatch)
+    for number in range(80):
+        jms.send(f"q{number % 40}", "a")
+    assert len(attached) == 40

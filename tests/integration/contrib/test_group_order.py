@@ -207,7 +207,7 @@ def test_connection_lost_during_a_transaction_leaves_no_rows_in_hand(project, br
 
 @pytest.mark.slow
 def test_more_destinations_than_producers(project, broker, monkeypatch):
-    monkeypatch.setattr(group_sender, "_MAX_PRODUCERS", 4)
+    monkeypatch.setattr(group_sender, "MAX_CACHED_PRODUCERS", 4)
     with project.transaction() as send:
         for number in range(30):
             send(f"q{number % 10}", "a")
@@ -218,7 +218,7 @@ def test_more_destinations_than_producers(project, broker, monkeypatch):
 
 @pytest.mark.safety
 def test_unconfirmed_row_is_not_repeated_however_many_destinations_follow(project, monkeypatch):
-    monkeypatch.setattr(group_sender, "_MAX_PRODUCERS", 4)
+    monkeypatch.setattr(group_sender, "MAX_CACHED_PRODUCERS", 4)
     store(project, "audit", "late")
     with ScriptedBroker(lambda send: None if send.body == "late" else ACCEPTED) as broker:
         with project.relay(broker.url, **NO_TRANSACTIONS):

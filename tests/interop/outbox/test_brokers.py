@@ -181,3 +181,16 @@ def test_row_above_classics_size_limit_is_set_aside(server, project, order, url,
     [reason] = project.errors
     assert int(re.search(r"(\d+) bytes", reason)[1]) >> 20 == mebibytes
     assert set(drain_queue(server.url, queue, 2)) == set(neighbours)
+
+
+@on_brokers("rabbitmq")
+@pytest.mark.parametrize("order", ["all", "group"])
+def test_relay_stays_within_the_links_of_a_session(server, tmp_path, caplog, order):
+    """RabbitMQ allows 256. A topic needs no queue, so each costs only its link."""
+    with closing(SQLAlchemyProject(f"sqlite:///{tmp_path}/shop.db")) as project:
+        with project.transaction() as send:
+            for number in range(400):
+                send(jmsish.Topic(f"tenant{number}"), "a")
+        with project.relay(server.url, order=order, batch_size=400) as relay:
+            wait_until(lambda: relay.health.sent == 400, "the relay")
+    assert caplog.messages == []
