@@ -51,8 +51,6 @@ class Database:
         self.vendor = self.url.get_backend_name()
         # PostgreSQL treats this level as READ COMMITTED, and SQLite has it only with a shared cache.
         self._reads_uncommitted = features.isolation == "read-uncommitted" and self.vendor == "mysql"
-        self.autocommits = self.vendor == "mysql" and features.engine == "begin-event"
-        """Whether each statement that follows a handler's own commit is committed too."""
         self.engine = self._publisher = _create_engine(self.url)
         Base.metadata.create_all(self.engine)
         Outbox(self.engine).create_tables()
@@ -159,16 +157,8 @@ class SQLAlchemyDatabase(Database):
     def relay(self, url, **options):
         return self.outbox.relay(url, **options)
 
-    def end_transaction(self, db, number):
-        super().end_transaction(db, number)
-        db.info["is_permanent"] = self.autocommits and self.features.ending == "commit"
-
     def send(self, context, *arguments, **options):
-        db = context.state["db"]
-        if db.info.get("is_permanent"):  # a row would outlast the failed call, as its dead letter says
-            context.send(*arguments, **options)
-        else:
-            self.outbox.send(db, *arguments, **options)
+        self.outbox.send(context.state["db"], *arguments, **options)
 
     def record(self, context, item, number, hook):
         self._record(context.state["db"], item, number, hook)

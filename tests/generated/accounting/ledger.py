@@ -157,17 +157,11 @@ class Ledger:
             _require_none(repeated, "outputs were duplicated")
         assert any(not item.is_event for item in self.outputs), "the system did no work"
 
-    def check_effects(self, effects, autocommits):
-        """Check that each item changed the database once, in the very call whose output was sent.
-
-        With `autocommits`, what a handler writes after its own commit is permanent too, as its dead letter says.
-        """
+    def check_effects(self, effects):
+        """Check that each item changed the database once, in the very call whose output was sent."""
         stored = defaultdict(list)
         for service, name, call in effects:
             stored[Item(service, name)].append(call)
-        for item, calls in stored.items():
-            if autocommits and self.endings.get(item) == "commit" and len(calls) == 1 + (item in self.expected):
-                calls.remove(min(calls))
         _require_none([item for item, calls in stored.items() if len(calls) > 1], "effects were duplicated")
         items = stored.keys() | self.outputs.keys()
         differing = [item for item in items if set(stored[item]) != set(self.outputs.get(item, ()))]

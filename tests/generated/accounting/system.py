@@ -465,7 +465,7 @@ class System:
         if self.database is not None:
             ledger.check_outputs(may_repeat=has_cuts)
             effects = self.database.query("SELECT service, item, number FROM effects")
-            ledger.check_effects(effects, self.database.autocommits)
+            ledger.check_effects(effects)
             if not has_cuts:  # a cut can lose the dead letter, as the manual warns
                 ledger.check_partial_commits()
         elif self.sends_directly:
