@@ -41,7 +41,7 @@ def client_context(
         context = ssl.create_default_context(cafile=ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if ca:
-        # Python 3.13 turned this on. It refuses the CAs that keytool and `openssl req` create by default.
+        # Python turns this on by default. It refuses the CAs that keytool and `openssl req` create by default.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if alpn:
         context.set_alpn_protocols([ALPN])
