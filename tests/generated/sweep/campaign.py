@@ -158,6 +158,7 @@ def _start_daemon(function):
 def _run_threaded(start, coroutine):
     """Pass a threaded program to `start`, and return a future of its result."""
     result = Future()
+    wrapped = asyncio.wrap_future(result)
 
     def run():
         try:
@@ -166,7 +167,10 @@ def _run_threaded(start, coroutine):
             result.set_exception(error)
 
     start(run)
-    return asyncio.wrap_future(result)
+    # Under gevent, `wrap_future` takes the program's greenlet for the loop's own thread, and does not wake the loop.
+    loop = asyncio.get_running_loop()
+    result.add_done_callback(lambda _: loop.is_closed() or loop.call_soon_threadsafe(lambda: None))
+    return wrapped
 
 
 @contextmanager
