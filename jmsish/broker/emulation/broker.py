@@ -9,6 +9,7 @@ from jmsish.broker.config import BrokerConfig
 from jmsish.broker.emulation.activemq import ActiveMQConnection, ActiveMQNodes, ActiveMQSettlement
 from jmsish.broker.emulation.artemis import ArtemisConnection
 from jmsish.broker.emulation.artemis_nodes import ArtemisNodes
+from jmsish.broker.emulation.artemis_queue import ArtemisQueue, StoredArtemisQueue
 from jmsish.broker.emulation.broker_j import BrokerJConnection, BrokerJSettlement
 from jmsish.broker.emulation.connection import EmulatedConnection
 from jmsish.broker.emulation.ibmmq import IbmMqConnection
@@ -69,6 +70,13 @@ class EmulatedBroker(Broker):
         return self._emulation.open_fields()
 
 
+class _ArtemisBroker(EmulatedBroker):
+    """Also has Artemis's order of delayed messages."""
+
+    queue_class = ArtemisQueue
+    stored_queue_class = StoredArtemisQueue
+
+
 class _RabbitMQBroker(EmulatedBroker):
     """Also has RabbitMQ's queues, which apply their limits after each dispatch."""
 
@@ -92,5 +100,5 @@ def create_broker(
     emulation = find_emulation(profile)
     if emulation is None:
         return Broker(name, config, **options)
-    broker_class = _RabbitMQBroker if emulation.name == "rabbitmq" else EmulatedBroker
+    broker_class = {"artemis": _ArtemisBroker, "rabbitmq": _RabbitMQBroker}.get(emulation.name, EmulatedBroker)
     return broker_class(name, config, emulation, **options)

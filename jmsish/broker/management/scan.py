@@ -38,7 +38,7 @@ class Candidate[Place]:
 
 def in_slots(queue: Queue, *, acquired: bool) -> Iterator[Candidate[Slot] | None]:
     """Yield the available or the acquired messages in queue order, and None for each other slot."""
-    blocks = [(block, len(block.slots)) for level in queue.levels for block in level.blocks.values()]
+    blocks = [(block, len(block.slots)) for level in queue.levels for _, block in sorted(level.blocks.items())]
     for block, length in blocks:
         for index in range(length):
             item = block.slots[index]

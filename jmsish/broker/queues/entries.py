@@ -174,13 +174,13 @@ class Level:
 
     __slots__ = ("barred", "blocks", "blocks_with", "free", "grouped", "priority", "tail")
 
-    def __init__(self, priority: int) -> None:
+    def __init__(self, priority: int, first_block: int = 0) -> None:
         self.priority = priority
         self.free = 0
         self.barred = 0
         self.grouped = 0
-        self.tail = Block(self, 0)
-        self.blocks: dict[int, Block] = {0: self.tail}
+        self.tail = Block(self, first_block)
+        self.blocks: dict[int, Block] = {first_block: self.tail}
         self.blocks_with: list[BlockNumbers | None] = [None] * 4
         """For each flag, the blocks that may have such a slot. Created on first use."""
 
@@ -229,6 +229,14 @@ class Level:
         block = self.tail
         if len(block.slots) == BLOCK_SIZE:
             block = self._next_block()
+        return self._add_entry(block, payload, history, now)
+
+    def insert_entry(self, number: int, payload: bytes, history: History, now: float) -> Entry:
+        """Like :meth:`append_entry`, but in a new block with an unused number below that of the level's first block."""
+        block = self.blocks[number] = Block(self, number)
+        return self._add_entry(block, payload, history, now)
+
+    def _add_entry(self, block: Block, payload: bytes, history: History, now: float) -> Entry:
         entry = Entry(payload, history, block, len(block.slots))
         block.times.append(now)
         block.slots.append(entry)
