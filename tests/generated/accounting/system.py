@@ -36,6 +36,8 @@ SINK_LIMITS = {
 }
 EXCHANGE_KEY = "events/São Paulo"  # RabbitMQ refuses this unless the client encodes it
 INSTRUCTION = "AMQ_SCHEDULED_REPEAT"
+SELECTED = "ID:selected"
+"""The correlation ID of the events that a listener with a selector gets."""
 
 
 def run(features, database_url, server=None, patience=TIMEOUT, declares=False):
@@ -165,9 +167,13 @@ class System:
 
     @property
     def selector(self):
-        """Matches the published events by a header, which a copy must keep. Artemis has its own name for it."""
-        is_artemis = self._server is not None and self._server.name == "artemis"
-        return "AMQDurable = 'NON_DURABLE'" if is_artemis else "JMSDeliveryMode = 'NON_PERSISTENT'"
+        """Matches the published events by a header, which a copy must keep. Artemis has its own name for the mode."""
+        if self._server is not None and self._server.name == "artemis":
+            return "AMQDurable = 'NON_DURABLE'"
+        # The bundled broker does not know that name, and Artemis's profile refuses the usual one on a topic.
+        if self._options.get("profile") == "artemis" and self.features.source != "queue":
+            return f"JMSCorrelationID = '{SELECTED}'"
+        return "JMSDeliveryMode = 'NON_PERSISTENT'"
 
     @property
     def flow(self):
@@ -340,6 +346,7 @@ class System:
                 options["message_id"] = f"ID:{name}"
             if features.selector:
                 options["delivery_mode"] = jmsish.DeliveryMode.NON_PERSISTENT
+                options["correlation_id"] = SELECTED
             if order == 1 and self._server is None:
                 options["reply_to"] = gone
             targets = [self.topic(order)]
@@ -365,6 +372,7 @@ class System:
             for (_, body), options in run:
                 message = jmsish.TextMessage(body)
                 message.jms_type = options["type"]
+                message.jms_correlation_id = options.get("correlation_id")
                 message.jms_reply_to = options.get("reply_to")
                 message.properties.update(options["properties"])
                 messages.append(message)
