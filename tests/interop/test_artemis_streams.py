@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import uuid
 from collections.abc import Iterator
 from typing import Any
 
@@ -10,6 +11,7 @@ import pytest
 
 import jmsish
 from tests.interop.artemis_adapter import create_api
+from tests.interop.support import TIMEOUT, drain_queue, fill
 from tests.support.jms.api import Api
 from tests.support.jms.steps import create_env, expect
 from tests.support.jms.streams import BODY, SMALL, partly_read, read_all
@@ -97,3 +99,34 @@ async def test_delivery_delay(api: Api) -> None:
     (first,) = await expect(consumer, "m1")
     (late,) = await expect(consumer, "late")
     assert late.jms_delivery_time == late.jms_timestamp + 2000 and first.jms_delivery_time == first.jms_timestamp
+
+
+LARGE = 3_000_000
+
+
+@pytest.mark.parametrize("engine", ["native", pytest.param("proton", marks=pytest.mark.slow)])
+def test_streamed_body_is_whole_without_acknowledgements(artemis: str, engine: str) -> None:
+    """Artemis settles only the last frame of such a message."""
+    queue, bodies = f"unacknowledged-{uuid.uuid4().hex}", [bytes([number]) * LARGE for number in range(4)]
+    fill(artemis, queue, bodies)
+    with jmsish.connect(artemis, stream_threshold=1_000_000, engine=engine) as connection:
+        consumer = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.NONE).create_consumer(queue)
+        consumer.receive(TIMEOUT).open().read(1)  # The next receive discards the rest.
+        assert [consumer.receive(TIMEOUT).open().read() == body for body in bodies[1:]] == [True] * 3
+    assert drain_queue(artemis, queue) == []
+
+
+@pytest.mark.parametrize("body", [b"x" * LARGE, "x" * LARGE], ids=["streamed", "text"])
+@pytest.mark.parametrize("prefetch", [0, 1, 1000])
+def test_drains_end_although_artemis_answers_in_the_middle_of_a_message(artemis: str, body, prefetch: int) -> None:
+    queue = f"large-{uuid.uuid4().hex}"
+    fill(artemis, queue, [body] * 5)
+    with jmsish.connect(artemis, stream_threshold=100_000, prefetch=prefetch, request_timeout=8) as connection:
+        session = connection.create_session()
+        for _ in range(2):
+            assert sum(1 for _ in session.create_browser(queue)) == 5
+        consumer = session.create_consumer(queue)
+        for number in range(5):
+            message = consumer.receive(8) if number % 2 else consumer.receive_no_wait()
+            assert len(message.body if isinstance(body, str) else message.open().read()) == LARGE
+        assert consumer.receive_no_wait() is None

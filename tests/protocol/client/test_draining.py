@@ -50,6 +50,40 @@ def test_half_received_message_goes_back_with_the_others(stream_threshold, begin
     assert peer.take_writes() == "failed 0, released 1, credit 1"
 
 
+def respond_in_the_middle(peer, consumer):
+    """Begin a drain, to which the broker responds within a message. The broker is silent after that message."""
+    draining = peer.begin(consumer.drain_once())
+    stream = send_half(peer)
+    peer.links[0].drained()
+    peer.pump()
+    stream.put(bytes(1000), last=True)
+    peer.pump()
+    return draining
+
+
+@pytest.mark.parametrize(("profile", "counted_again"), [("artemis", 1), ("unknown", 0)])
+def test_repeat_leaves_one_credit_after_a_response_in_the_middle_of_a_message(profile, counted_again):
+    peer, consumer = start(profile=profile)
+    draining = respond_in_the_middle(peer, consumer)
+    peer.links[0].credit -= counted_again
+    for _ in range(2):
+        draining.throw(TIMEOUT)
+        peer.pump()
+        assert peer.links[0].credit == consumer.link.credit == 1
+
+
+def test_later_drain_does_not_correct_a_count_that_the_broker_has_confirmed():
+    peer, consumer = start(profile="artemis")
+    draining = respond_in_the_middle(peer, consumer)
+    peer.links[0].drained()
+    peer.pump()
+    draining.close()
+    peer.receive(consumer, 1)
+    peer.begin(consumer.drain_once()).throw(TIMEOUT)
+    peer.pump()
+    assert peer.links[0].credit == consumer.link.credit == 1
+
+
 def test_discarded_body_gets_more_credit_only_if_it_stalls_after_the_response():
     peer, consumer = start(prefetch=2, stream_threshold=100)
     stream = send_half(peer)
