@@ -2,11 +2,13 @@
 
 import pytest
 
+import jmsish
 from jmsish import AcknowledgeMode, OperationTimeoutError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Target
 from jmsish.engine.link import Link
+from jmsish.testing import cut
 from tests.support.protocol.peer import Peer
 from tests.support.protocol.reconnecting_peer import ReconnectingPeer
 
@@ -118,3 +120,13 @@ def test_router_gets_no_probe():
     peer = ClassicPeer(properties={"product": "qpid-dispatch-router"})
     assert peer.probe() is False
     assert peer.take_log() == []
+
+
+def test_emulation_in_this_process_gets_no_probe():
+    """The probe's message would use up the fault, and show among the broker's queues."""
+    with jmsish.EmbeddedBroker(profile="activemq") as broker, jmsish.JMSTemplate(broker.url) as jms:
+        jms.send("reminders", "now")
+        cut(jms, at="after_commit")
+        with pytest.raises(jmsish.ConnectionLostError):
+            jms.send("reminders", "later", delivery_delay=600)
+        assert [(queue.name, queue.delayed) for queue in broker.queues()] == [("reminders", 1)]
