@@ -266,6 +266,26 @@ class ExhaustedLetterScenarios(LetterFixtures):
         release_one(url, name)
         assert take_bodies(url, name) == ["X"]
 
+    def test_message_that_has_waited_in_a_ttl_queue_gets_its_limit_once(self, url, jms, name, declare):
+        jms.declare_queue(f"{name}.last")
+        declare(**route_to(f"{name}.last"))
+        jms.declare_queue(f"{name}.wait", arguments={"x-message-ttl": 1, **route_to(name)})
+        jms.send(f"{name}.wait", "X")
+        calls = []
+        with jmsish.connect(url) as connection:
+            connection.create_session().create_consumer(name).listener = lambda message: calls.append(message) / 0
+            assert take_bodies(url, f"{name}.last") == ["X"]
+        assert len(calls) == LIMIT + 1
+
+    def test_exhausted_letter_that_has_expired_into_a_queue_without_an_exchange_stays(self, url, jms, name):
+        jms.declare_queue(name, arguments={"x-delivery-limit": LIMIT})
+        jms.declare_queue(f"{name}.wait", arguments={"x-message-ttl": 1, **route_to(name)})
+        jms.declare_queue(f"{name}.work", arguments={"x-delivery-limit": LIMIT, **route_to(f"{name}.wait")})
+        jms.send(f"{name}.work", "X")
+        exhaust(url, f"{name}.work", name, 1)
+        release_one(url, name)
+        assert take_bodies(url, name) == ["X"]
+
     def test_rejected_letter_survives_a_queue_with_a_lower_limit(self, url, jms, name):
         jms.declare_queue(name, arguments={"x-delivery-limit": 1})
         jms.declare_queue(f"{name}.work", arguments=route_to(name))
