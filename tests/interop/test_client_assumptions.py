@@ -214,7 +214,7 @@ class TestReceiving:
             assert receive(consumer, 1) == ["small"]
             fill(server.url, queue, ["x" * 9000])
             with pytest.raises(jmsish.JMSError, match="max_message_size"):
-                consumer.receive(timeout=TIMEOUT)
+                consumer.receive()  # A receive with a timeout would leave time for the commit.
             with pytest.raises(jmsish.TransactionRolledBackError):
                 session.commit()
         assert drain_queue(server.url, queue, 2) == ["small", "x" * 9000]
