@@ -3,6 +3,8 @@
 A message is not returned as failed, so the delivery count in its header stays as it was. A quorum queue still counts
 the return toward its delivery limit, so a queue with a limit is never read in this way.
 
+A purge that must spare delayed messages receives the ready ones in the same way, and accepts them.
+
 A `ClientConsumer` would not do: it discards expired messages, and those above `max_redeliveries`.
 """
 
@@ -128,9 +130,14 @@ def open_scan(connection: ClientConnection, queues: QueueManager, queue: Queue) 
         raise InvalidDestinationError(f"no such queue: {queue.name!r}", scope="link")
     if (obstacle := _find_obstacle(info)) is not None:
         raise UnsupportedFeatureError(f"cannot read {queue} without consuming it: {obstacle}", scope="link")
+    return (yield from attach_scan(connection, queues, name, f"cannot read {queue}"))
+
+
+def attach_scan(connection: ClientConnection, queues: QueueManager, name: str, label: str) -> Procedure[ScanLink]:
+    """Attach to a queue, and count its messages. `label` begins each error message."""
     # Not the management session, which ends whenever a request is refused.
     session, source = connection.connection_session, Source(address=queue_address(name), outcomes=links.OUTCOMES)
-    with links.convert_attach_errors(f"to {queue}"):
+    with links.convert_attach_errors(f"to {Queue(name)}"):
         link = session.begin().receiver(
             connection.unique_name("scan"),
             source=source,
@@ -138,13 +145,13 @@ def open_scan(connection: ClientConnection, queues: QueueManager, queue: Queue) 
             snd_settle_mode=links.UNSETTLED,
             properties=connection.vendor.receiver_properties(connection.options) or None,
         )
-    scan = ScanLink(session, link, f"cannot read {queue}")
+    scan = ScanLink(session, link, label)
     yield from scan.wait_attached()
     for _ in range(_COUNT_ATTEMPTS):  # A quorum queue that is slow to answer is reported as empty and unused.
         if (info := (yield from queues.describe(name, waits=False))) is not None and info.consumers:
             scan.info = info
             return scan
-    raise OperationTimeoutError(f"cannot read {queue}: it does not respond", scope="link")
+    raise OperationTimeoutError(f"{label}: it does not respond", scope="link")
 
 
 def _find_obstacle(info: QueueDescription) -> str | None:
