@@ -49,6 +49,9 @@ LISTED = {
     "rabbitmq": {
         "order_after_two_lost_connections": Difference("0123", "1203", "restores the queue's order"),
         "large_body": Difference("ok", "SendRejectedError", "accepts a message above 16 MiB"),
+        "large_property": Difference(
+            "ok", "JMSError" if rabbitmq_release.LIMITS_SECTIONS else "ok", "properties above 128 KiB"
+        ),
         "condition_of_a_full_queue": Difference(
             "amqp:resource-limit-exceeded", rabbitmq_release.FULL_QUEUE_CONDITION, "has an error condition"
         ),

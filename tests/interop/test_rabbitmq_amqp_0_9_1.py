@@ -7,6 +7,7 @@ from uuid import UUID
 import pytest
 
 import jmsish
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import on_brokers
 from tests.support.app import run_until, take, wait_for
 from tests.support.scenarios.declare_scenarios import DeclareFixtures
@@ -131,9 +132,14 @@ class TestPika(DeclareFixtures):
         channel.basic_publish("", name, data, pika.BasicProperties(content_type, headers=headers))
         assert take(url, name)[0].body == (data if content_type == "image/png" else data.decode())
 
-    def test_message_with_a_decimal_header_blocks_its_queue_until_pika_takes_it(self, channel, url, name):
+    def test_message_with_a_decimal_header_loses_it_or_blocks_its_queue_until_pika_takes_it(self, channel, url, name):
         channel.basic_publish("", name, b"first", pika.BasicProperties(headers={"price": Decimal("19.90")}))
         channel.basic_publish("", name, b"second")
+        if rabbitmq_release.DROPS_UNCONVERTIBLE_HEADERS:
+            first, second = take(url, name, 2)
+            assert (first.body, second.body) == (b"first", b"second")
+            assert "price" not in first.properties
+            return
         with pytest.raises(jmsish.ConnectionLostError, match="decimal"):
             take(url, name)
         # The queue learns of the lost consumer a moment later.

@@ -10,6 +10,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
+from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import TIMEOUT, on_brokers, slow
 from tests.support.app import run_until, take, wait_for
 from tests.support.outbox.projects import SQLAlchemyProject
@@ -168,6 +169,15 @@ def with_bytes(value):
     return value.encode() if isinstance(value, str) else value
 
 
+def as_converted(value):
+    """Leave out the keys that are not UTF-8, if this release of RabbitMQ does so."""
+    if isinstance(value, dict) and rabbitmq_release.DROPS_UNCONVERTIBLE_HEADERS:
+        return {key: as_converted(item) for key, item in value.items() if isinstance(key, str)}
+    if isinstance(value, list):
+        return [as_converted(item) for item in value]
+    return value
+
+
 @pytest.fixture
 def copy_all(server, channel, source, target, tmp_path):
     """A function that has each set of headers copied, and returns what pika gets after jmsish has read the copy."""
@@ -190,7 +200,7 @@ def test_copy_lacks_only_the_headers_that_would_block_its_queue(copy_all, copy, 
     null, odd_keys, reserved = copy_all(FEW_HEADERS, copy, engine)
     assert null["header"] is None
     assert "x-header" not in null
-    assert odd_keys["x-header"] == FEW_HEADERS[1]["x-header"]
+    assert odd_keys["x-header"] == as_converted(FEW_HEADERS[1]["x-header"])
     assert reserved.keys().isdisjoint(FEW_HEADERS[2])
 
 
@@ -200,7 +210,7 @@ def test_copy_lacks_only_the_headers_that_would_block_its_queue(copy_all, copy, 
 class TestWholeTable:
     def test_copy_keeps_each_value(self, copy_all, copy):
         for sent, received in zip(PLAIN_HEADERS, copy_all(PLAIN_HEADERS, copy), strict=True):
-            value = with_bytes(sent["header"])
+            value = with_bytes(as_converted(sent["header"]))
             assert with_bytes(received.get("x-header")) == value
             assert with_bytes(received.get("header")) == (None if isinstance(value, (list, dict)) else value)
 
@@ -237,9 +247,12 @@ def test_worker_dead_letters_what_it_cannot_read(server, channel, source, target
     ],
     ids=str,
 )
-def test_header_that_rabbitmq_cannot_convert_blocks_the_queue_before_any_copy(server, channel, source, headers):
+def test_header_that_rabbitmq_cannot_convert_blocks_the_queue_before_4_4(server, channel, source, headers):
     """The broker's page names these cases."""
     publish(channel, source, [headers])
+    if rabbitmq_release.DROPS_UNCONVERTIBLE_HEADERS:
+        assert take(server.url, source)[0].body == b"0"
+        return
     with pytest.raises(jmsish.ConnectionLostError):
         take(server.url, source)
     assert take_with_pika(channel, source, 1) == {b"0": headers}

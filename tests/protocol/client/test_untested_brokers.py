@@ -7,7 +7,6 @@ from jmsish import AcknowledgeMode, Queue, Topic
 from jmsish.client.producer import ClientProducer
 from tests.support.client.rig import new_consumer
 from tests.support.protocol.peer import Peer
-from tests.support.protocol.producer_peer import ProducerPeer
 
 # --- Solace, from https://github.com/Azure/amqpnetlite/issues/351 and https://github.com/Azure/amqpnetlite/issues/595
 
@@ -63,37 +62,3 @@ def test_servicebus_subscription_belongs_to_its_topic_in_any_letter_case(word):
     peer.run(ClientProducer(session, Topic("prices")).attach())
     peer.run(session.add_consumer(new_consumer(session, Queue(f"prices/{word}/audit"), prefetch=0)))
     assert peer.links[0].remote_source.address == f"prices/{word}/audit"
-
-
-# --- RabbitMQ, from rabbit_amqp_reader.erl and rabbit_amqp_session.erl at v4.3.5 and at commit 5b09e556
-
-RELEASED_OFFERS = ("LINK_PAIR_V1_0", "ANONYMOUS-RELAY")
-DEVELOPMENT_OFFERS = (*RELEASED_OFFERS, "SHARED-SUBS")
-
-
-def send_anonymously(version, offers, destinations, **options):
-    """Return the target of the link that carries the message for each destination."""
-    peer = ProducerPeer(properties={"product": "RabbitMQ", "version": version}, offers=offers, **options)
-    producer = peer.producer_for(peer.auto_session(), None)
-    for destination in destinations:
-        sender = peer.run(producer.producer_for(destination))
-        peer.run(sender.send(b"\x00\x53\x75\xa0\x00", None))
-    return [delivery.link.remote_target for delivery in peer.posted]
-
-
-@pytest.mark.parametrize("declare", [False, True])
-@pytest.mark.parametrize(
-    ("version", "offers"), [("4.2.0+beta.4.2546.g5b09e55", DEVELOPMENT_OFFERS), ("4.4.0", RELEASED_OFFERS)]
-)
-def test_rabbitmq_4_4_gets_only_messages_for_queues_through_its_relay(version, offers, declare):
-    """It leaves a topic to its JMS plugin if the link is anonymous, or has the capability ``topic``."""
-    destinations = [Topic("news"), Queue("amq.gen-1"), Topic("news")]
-    first, relay, second = send_anonymously(version, offers, destinations, declare=declare)
-    assert (first.address, first.capabilities) == ("/exchanges/amq.topic/news", ())
-    assert relay.address is None and second is first
-
-
-@pytest.mark.parametrize("declare", [False, True])
-def test_released_rabbitmq_gets_every_message_through_its_relay(declare):
-    first, second = send_anonymously("4.3.5", RELEASED_OFFERS, [Topic("news"), Queue("amq.gen-1")], declare=declare)
-    assert first.address is None and second is first

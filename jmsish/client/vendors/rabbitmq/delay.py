@@ -1,4 +1,4 @@
-"""Delays a worker's retries on RabbitMQ, which cannot delay a message.
+"""Delays a worker's retries on RabbitMQ, which cannot delay a message before 4.4, and then only on a quorum queue.
 
 A copy waits in a *delay queue*, which has no consumer, and dead-letters it to the listener's queue when the queue's
 time to live ends. Only the head of a queue expires, so each delay has a queue of its own.
