@@ -247,7 +247,7 @@ def test_worker_dead_letters_what_it_cannot_read(server, channel, source, target
     ],
     ids=str,
 )
-def test_header_that_rabbitmq_cannot_convert_blocks_the_queue_before_4_4(server, channel, source, headers):
+def test_header_that_rabbitmq_cannot_convert_is_dropped_or_blocks_the_queue(server, channel, source, headers):
     """The broker's page names these cases."""
     publish(channel, source, [headers])
     if rabbitmq_release.DROPS_UNCONVERTIBLE_HEADERS:

@@ -188,7 +188,7 @@ def test_subscription_takes_at_most_two_wildcards_for_many_words(server, name):
 
 
 def test_worker_goes_on_after_a_change_of_its_permissions(server, jms, name):
-    """From 4.4, RabbitMQ closes the user's connections."""
+    """From 4.3.9 and 4.4.2, RabbitMQ closes the user's connections."""
     jms.declare_queue(name)
     worker, bodies = jmsish.Worker(server.url, **add_user(server, name)), []
     worker.listener(name)(lambda message: bodies.append(message.body))

@@ -8,6 +8,7 @@ from tests.support.rabbitmq_4_3 import scripted_4_3
 _VERSION = tuple(int(number) for number in fetch.RABBITMQ.split(".")[:3])
 _IS_4_3 = _VERSION >= (4, 3)
 _IS_4_4 = _VERSION >= (4, 4)
+_IS_4_3_8_OR_4_4_1 = _VERSION >= (4, 4, 1) or (4, 3, 8) <= _VERSION < (4, 4)
 
 COUNTS_CLEAN_RETURNS = not _IS_4_3
 """Whether a release counts toward a quorum queue's delivery limit."""
@@ -35,11 +36,11 @@ HONOURS_DELIVERY_TIME = _IS_4_4
 """Whether a quorum queue holds a message back until its `x-opt-delivery-time`."""
 NEWER_CAPABILITIES = {"DELAYED_DELIVERY", "SHARED-SUBS"} if _IS_4_4 else set()
 """What the open frame offers beyond that of the emulation."""
-LIMITS_SECTIONS = _VERSION >= (4, 4, 1) or (4, 3, 8) <= _VERSION < (4, 4)
+LIMITS_SECTIONS = _IS_4_3_8_OR_4_4_1
 """Whether each section before a message's body can have at most 128 KiB."""
-DROPS_UNCONVERTIBLE_HEADERS = _IS_4_4
+DROPS_UNCONVERTIBLE_HEADERS = _IS_4_3_8_OR_4_4_1
 """Whether a message from AMQP 0-9-1 loses a decimal header, and a nested key that is not UTF-8."""
-LIMITS_WILDCARDS = _IS_4_4
+LIMITS_WILDCARDS = _VERSION >= (4, 3, 5)
 """Whether a binding key of a topic exchange can have at most two `#`."""
 
 emulating = scripted_4_3 if _IS_4_3 else nullcontext
