@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import UTC, datetime
 from decimal import Decimal
 
@@ -250,7 +250,11 @@ def test_worker_dead_letters_what_it_cannot_read(server, channel, source, target
 def test_header_that_rabbitmq_cannot_convert_is_dropped_or_blocks_the_queue(server, channel, source, headers):
     """The broker's page names these cases."""
     publish(channel, source, [headers])
-    if rabbitmq_release.DROPS_UNCONVERTIBLE_HEADERS:
+    if next(iter(headers)).startswith("x-amqp-1.0-"):
+        is_delivered = not rabbitmq_release.DECODES_AMQP_1_0_HEADERS
+    else:
+        is_delivered = rabbitmq_release.DROPS_UNCONVERTIBLE_HEADERS
+    if is_delivered:
         assert take(server.url, source)[0].body == b"0"
         return
     with pytest.raises(jmsish.ConnectionLostError):
@@ -260,11 +264,12 @@ def test_header_that_rabbitmq_cannot_convert_is_dropped_or_blocks_the_queue(serv
 
 @pytest.mark.slow
 @on_brokers("rabbitmq:stream")
-def test_null_header_stops_the_consumers_of_a_stream_before_any_copy(server, channel, source):
+def test_null_header_stops_the_consumers_of_a_stream_on_older_releases(server, channel, source):
     """The broker's page names this case."""
     publish(channel, source, [{"x-header": None}])
+    failure = pytest.raises(jmsish.JMSError, match="function_clause")
     with (
-        pytest.raises(jmsish.JMSError, match="function_clause"),
+        nullcontext() if rabbitmq_release.STREAMS_NULL_HEADERS else failure,
         jmsish.connect(server.url, rabbitmq_stream_offset="first") as connection,
     ):
-        connection.create_session().create_consumer(source).receive(TIMEOUT)
+        assert connection.create_session().create_consumer(source).receive(TIMEOUT).body == b"0"

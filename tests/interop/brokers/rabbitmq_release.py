@@ -42,6 +42,10 @@ DROPS_UNCONVERTIBLE_HEADERS = _IS_4_3_8_OR_4_4_1
 """Whether a message from AMQP 0-9-1 loses a decimal header, and a nested key that is not UTF-8."""
 LIMITS_WILDCARDS = _VERSION >= (4, 3, 5)
 """Whether a binding key of a topic exchange can have at most two `#`."""
+STREAMS_NULL_HEADERS = _IS_4_3_8_OR_4_4_1
+"""Whether a stream delivers a message with a null `x-` header."""
+DECODES_AMQP_1_0_HEADERS = not _IS_4_4
+"""Whether an `x-amqp-1.0-*` header from AMQP 0-9-1 must hold an encoded section."""
 
 emulating = scripted_4_3 if _IS_4_3 else nullcontext
 """A block within which the `rabbitmq` emulation must agree with this release."""
