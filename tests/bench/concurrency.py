@@ -6,7 +6,7 @@
     mixed     120 messages arrive each second and 2% take 1 s; the time until the others' handlers start
     empty     the rate of an empty handler at concurrency=1, which needs --baseline
 
-The brokers have default settings. The method is that of `forwarding`. Needs Linux; `tox -e concurrency` installs the
+The brokers have default settings. The method is that of `forwarding`. Needs Linux; `tox -e bench` installs the
 peers.
 """
 

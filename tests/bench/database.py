@@ -4,7 +4,7 @@
     successor   how long the next process takes messages one at a time, after a clean stop and after a kill
 
 The servers have default settings, and a proxy delays the way to the database. Every run is checked for missing and
-repeated rows. Needs Linux; `tox -e database` installs the peers.
+repeated rows. Needs Linux; `tox -e bench` installs the peers.
 """
 
 import json

@@ -2,7 +2,7 @@
 
 Each contender moves a backlog between two queues. The rate and CPU time are taken between two messages in the middle,
 and the output is then checked for loss, duplicates and order. A trial run sizes the backlog and chooses each peer's
-best concurrency. The contenders then take turns. Needs Linux; `tox -e forwarding` installs the peers.
+best concurrency. The contenders then take turns. Needs Linux; `tox -e bench` installs the peers.
 """
 
 import json

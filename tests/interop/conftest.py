@@ -32,9 +32,8 @@ def pytest_runtest_makereport(item, call):
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_collection_modifyitems(config, items):
-    """Put all tests of a broker in one xdist group, so that it starts once. Deselect slow tests unless requested."""
-    deselected = []
+def pytest_collection_modifyitems(items):
+    """Put all tests of a broker in one xdist group, so that it starts once."""
     for item in items:
         if Path(__file__).parent not in item.path.parents:
             continue
@@ -43,11 +42,8 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.timeout(600))  # The first test of a peer also downloads and compiles it.
         if (name := _broker_name(item)) is not None:
             item.add_marker(pytest.mark.xdist_group(name))
-        if item.get_closest_marker("slow") and os.environ.get("JMSISH_INTEROP") != "all":
-            deselected.append(item)
-    if deselected:
-        config.hook.pytest_deselected(items=deselected)
-        items[:] = [item for item in items if item not in deselected]
+        if item.get_closest_marker("extended_on_brokers"):
+            item.add_marker(pytest.mark.extended)
     return (yield)
 
 
@@ -57,12 +53,6 @@ def _broker_name(item):
     if name is not None:
         return name.partition(":")[0]
     return "artemis" if "artemis" in item.fixturenames else None
-
-
-@pytest.fixture(autouse=True, scope="session")
-def _skip_if_disabled():
-    if os.environ.get("JMSISH_INTEROP") == "0":
-        pytest.skip("JMSISH_INTEROP=0")
 
 
 @pytest.fixture(scope="session")

@@ -30,12 +30,12 @@ def on_brokers(*names):
 
 
 def slow(*names):
-    """Mark brokers in `on_brokers` on which the test runs only with JMSISH_INTEROP=all."""
+    """Mark parameters, such as brokers in `on_brokers`, with which CI leaves the test to tox."""
     return [pytest.param(name, marks=pytest.mark.slow) for name in names]
 
 
 def select_seeds(variable, *, quick, default):
-    """Return as many seeds as the environment variable says, of which all but the first `quick` are slow."""
+    """Return as many seeds as the environment variable says, of which all but the first `quick` are extended."""
     return [*range(quick), *slow(*range(quick, int(os.environ.get(variable, default))))]
 
 

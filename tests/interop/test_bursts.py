@@ -1,7 +1,7 @@
 """Seeded batch jobs on every broker: a burst of messages, then at once a clean ending.
 
 Afterwards nothing acknowledged returns, everything else returns once, and each send is there once.
-`JMSISH_BURST_SEEDS` sets how many seeds run for each broker and ending with `JMSISH_INTEROP=all`.
+`JMSISH_BURST_SEEDS` sets how many seeds run for each broker and ending.
 """
 
 import json

@@ -1,6 +1,6 @@
 """Seeded random programs over the session API, on every broker, checked against a model of the queue.
 
-`JMSISH_PROGRAM_SEEDS` sets how many run with `JMSISH_INTEROP=all`.
+`JMSISH_PROGRAM_SEEDS` sets how many run.
 """
 
 import queue

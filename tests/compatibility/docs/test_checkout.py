@@ -1,4 +1,4 @@
-"""A checkout has the same content on every platform, and its tox environments are labelled."""
+"""A checkout has the same content on every platform, and its checks are documented."""
 
 import re
 import shutil
@@ -25,19 +25,16 @@ def test_example_orders_are_the_demo_sample():
     assert (ROOT / "examples/data/orders.csv").read_bytes() == sample
 
 
-def test_every_tox_environment_has_one_label():
+def test_contributing_names_every_tox_environment():
     config = ConfigParser(interpolation=None)
     config.read(ROOT / "tox.ini", encoding="utf-8")
-    named = [section.removeprefix("testenv:") for section in config if section.startswith("testenv:")]
-    labelled = re.findall(r"[=,] ([\w-]+)", config["tox"]["labels"])
-    assert sorted(labelled) == sorted({*named, *config["tox"]["env_list"].split(", ")})
+    named = {section.removeprefix("testenv:") for section in config if section.startswith("testenv:")}
+    mentioned = set(re.findall(r"tox -e ([\w-]+)", (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")))
+    assert mentioned == {*named, *config["tox"]["env_list"].split(", ")}
 
 
-@pytest.mark.skipif(not (ROOT / ".github").exists(), reason="needs a checkout")
-def test_workflow_covers_the_oldest_and_newest_advertised_python():
-    advertised = re.findall(r"Python :: (3\.\d+)", (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
-    oldest, newest = advertised[0], advertised[-1]
-    assert f"for version in {oldest} {newest}; do" in (ROOT / ".ci/run").read_text(encoding="utf-8")
-    # The full run samples only the interpreters that are installed.
+def test_ci_runs_the_required_python():
+    version = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
+    assert f'requires-python = ">={version}"' in (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     workflow = (ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8")
-    assert re.search(rf"python-version: \|\s+{oldest}\s+{newest}\n", workflow)
+    assert workflow.count("python-version-file: .python-version") == workflow.count("actions/setup-python") > 0

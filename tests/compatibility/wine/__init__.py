@@ -1,1 +1,1 @@
-"""Runs a Windows build of CPython under Wine: ``tox -e wine``."""
+"""Runs a Windows build of CPython under Wine: ``python -m tests.compatibility.wine``."""

@@ -45,9 +45,6 @@ TESTED += [
 ]
 # A refused send is overtaken only in a batch of prefetched messages.
 TESTED.append(Features(**PLAIN | {"incident": "refused_sends", "batch_size": 5}))
-QUICK = [each for each in TESTED if not (each.storm or each.incident or each.exhausted_letters)][
-    :1
-]  # the others are marked as slow
 
 
 @pytest.fixture(scope="module")
@@ -61,11 +58,7 @@ def test_systems_have_every_pair():
     assert set().union(*(pairs_of(vars(each)) for each in SYSTEMS)) == set(possible_pairs())
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "features",
-    [pytest.param(each, id=str(each), marks=[pytest.mark.slow] * (each not in QUICK)) for each in TESTED],
-)
+@pytest.mark.parametrize("features", TESTED, ids=str)
 def test_every_message_is_accounted_for(features, tmp_path, request):
     if features.database == "django":
         request.getfixturevalue("run_with_django")(features)

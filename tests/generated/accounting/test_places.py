@@ -76,12 +76,11 @@ def can_happen(fault, setup):
     return fault not in SEND_FAULTS or setup.emulation is None
 
 
-def combine(faults, places, setups=SETUPS, slow=()):
+def combine(faults, places, setups=SETUPS):
     """Return each possible combination. The threaded API is generated from the other, so the two take turns."""
     cases = [each for each in itertools.product(setups, faults, places) if can_happen(each[1], SETUPS[each[0]])]
-    marks = dict.fromkeys(slow, pytest.mark.slow)
     return [
-        pytest.param(api, SETUPS[name], fault, place, id=f"{name}-{fault.__name__}-{place}", marks=marks.get(place, ()))
+        pytest.param(api, SETUPS[name], fault, place, id=f"{name}-{fault.__name__}-{place}")
         for api, (name, fault, place) in zip(itertools.cycle(["sync", "sync", "aio"]), cases)
     ]
 
@@ -94,7 +93,7 @@ def backlog(api, setup, monkeypatch):
 
 @pytest.mark.parametrize(
     ("api", "setup", "fault", "guilty"),
-    combine(HANDLER_FAULTS, ["bd"]) + combine(SEND_FAULTS, PLACES, slow=["d", "bc"]),
+    combine(HANDLER_FAULTS, ["bd"]) + combine(SEND_FAULTS, PLACES),
 )
 def test_only_the_guilty_message_is_dead_lettered(backlog, setup, fault, guilty):
     if fault in SEND_FAULTS:
@@ -218,7 +217,7 @@ def lose_answer_to_commit(backlog):
 
 
 @pytest.mark.parametrize(
-    ("api", "setup", "incident", "place"), combine([cut_now, lose_commit, lose_answer_to_commit], "ac", slow="a")
+    ("api", "setup", "incident", "place"), combine([cut_now, lose_commit, lose_answer_to_commit], "ac")
 )
 def test_lost_connection_costs_no_message_and_no_attempt(backlog, setup, incident, place):
     pending = {place: incident}

@@ -19,7 +19,7 @@ SHARED = {"subscription": "billing", "shared": True}
 SHARED_COMMIT = SHARED | {"concurrency": 3, "batch_size": "shared"}
 
 
-def repetition(*values):
+def extended(*values):
     return pytest.param(*values, marks=pytest.mark.repetition)
 
 
@@ -33,18 +33,18 @@ def list_warnings(caplog):
     return [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
 
 
-@pytest.mark.parametrize("batch_size", [repetition(1), 10])
+@pytest.mark.parametrize("batch_size", [extended(1), 10])
 @pytest.mark.parametrize(
     ("profile", "source", "options"),
     [
         ("artemis", "topic://in", {}),
         ("artemis", "topic://in", SHARED),
         ("activemq", "topic://in", {}),
-        repetition("activemq", "topic://in::a", {}),
-        repetition("artemis", "topic://in", SHARED | {"concurrency": 3}),
-        repetition("artemis", "topic://in", SHARED_COMMIT),
-        repetition("broker-j", "topic://in", {}),
-        repetition("broker-j", "amq.topic/in", {}),
+        extended("activemq", "topic://in::a", {}),
+        extended("artemis", "topic://in", SHARED | {"concurrency": 3}),
+        extended("artemis", "topic://in", SHARED_COMMIT),
+        extended("broker-j", "topic://in", {}),
+        extended("broker-j", "amq.topic/in", {}),
     ],
     ids=str,
 )
@@ -95,7 +95,7 @@ class StallingRelay(Relay):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [{}, repetition(SHARED_COMMIT), repetition({"list_size": 3})], ids=str)
+@pytest.mark.parametrize("options", [{}, extended(SHARED_COMMIT), extended({"list_size": 3})], ids=str)
 def test_silent_broker_costs_no_message_and_repeats_none(app, broker, caplog, options):
     handled = []
     has_backlog = threading.Event()
@@ -155,7 +155,7 @@ def test_commit_that_is_refused_late_is_repeated(frozen_worker, broker, jms):
 
 @pytest.mark.parametrize(
     ("profile", "options"),
-    [(None, {}), repetition("solace", SHARED | {"concurrency": 3})],
+    [(None, {}), extended("solace", SHARED | {"concurrency": 3})],
     ids=str,
 )
 def test_message_that_the_broker_takes_back_costs_no_other(app, broker, profile, options):

@@ -1,4 +1,4 @@
-"""The workers of the loss matrix on clusters whose active node is killed. Run with `tox -e clusters`."""
+"""The workers of the loss matrix on clusters whose active node is killed."""
 
 from contextlib import suppress
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.jms.api import API_VARIANTS, Api
 
-# These two pairs have each API and each transport once. The README's command and CI run them, and tox runs all four.
+# These two pairs have each API and each transport once. CI runs them, and tox runs all four.
 MAIN_PAIRS = ("sync-tcp", "aio-vm")
 PAIRS = [
     pytest.param(name, marks=[] if name in MAIN_PAIRS else [pytest.mark.slow, pytest.mark.repetition])

@@ -1,10 +1,13 @@
-"""The choice of the tests that CI leaves out."""
+"""The choice of the tests that the README runs, and of those that CI leaves out."""
 
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from tests.support.repetition import find_repetitions
+from tests.support.selection import ESSENTIAL, find_repetitions
+
+ROOT = Path(__file__).parents[2]
 
 
 def find(folder, cases):
@@ -23,3 +26,11 @@ def test_each_case_keeps_one_api_and_both_apis_stay_in_use():
 )
 def test_other_tests_are_kept(folder, cases):
     assert find(folder, cases) == []
+
+
+@pytest.mark.parametrize("beginning", ESSENTIAL)
+def test_essential_tests_exist(beginning):
+    path, _, function = beginning.partition("::")
+    found = list(ROOT.glob(f"{path}*"))
+    assert found
+    assert not function or f"def {function}(" in found[0].read_text(encoding="utf-8")
