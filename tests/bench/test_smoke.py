@@ -53,7 +53,6 @@ def test_forwarding_benchmark_measures_both_batch_sizes(capsys):
     assert "lone message" in output
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_concurrency_benchmark_measures_rates_and_waits(capsys):
     main("concurrency --at bundled --only wait mixed --concurrency 4 --seconds 0.1 --repeat 1".split())
@@ -62,7 +61,6 @@ def test_concurrency_benchmark_measures_rates_and_waits(capsys):
     assert "99th percentile" in output
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_concurrency_benchmark_measures_shared_commits(capsys):
     main("concurrency --at bundled --only shared --concurrency 4 --seconds 0.1 --repeat 1".split())

@@ -8,7 +8,6 @@ import jmsish
 from tests.bench.soak import Soak
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout", "headers"])
 def test_rebinding_loses_and_duplicates_nothing(transport: str, type: str) -> None:

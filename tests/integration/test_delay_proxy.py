@@ -41,7 +41,6 @@ def test_each_wait_for_a_reply_counts(echo_port):
         assert counted.round_trips == 3
 
 
-@pytest.mark.slow
 def test_pipelined_requests_count_once_even_if_the_client_is_slower_than_the_network(echo_port):
     with DelayProxy(echo_port, delay=0.001) as proxy, connect(proxy.port) as sock:
         with proxy.counting() as counted:
@@ -54,7 +53,6 @@ def test_pipelined_requests_count_once_even_if_the_client_is_slower_than_the_net
         assert counted.round_trips == 1
 
 
-@pytest.mark.slow
 def test_the_proxy_process_relays_large_data_whole(echo_port):
     data = bytes(range(256)) * 20_000
     with delayed_port(echo_port, 0.001) as port, connect(port) as sock:

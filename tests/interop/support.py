@@ -29,14 +29,14 @@ def on_brokers(*names):
     return pytest.mark.parametrize("server", names, indirect=True)
 
 
-def slow(*names):
+def extended(*names):
     """Mark parameters, such as brokers in `on_brokers`, with which CI leaves the test to tox."""
-    return [pytest.param(name, marks=pytest.mark.slow) for name in names]
+    return [pytest.param(name, marks=pytest.mark.extended) for name in names]
 
 
 def select_seeds(variable, *, quick, default):
     """Return as many seeds as the environment variable says, of which all but the first `quick` are extended."""
-    return [*range(quick), *slow(*range(quick, int(os.environ.get(variable, default))))]
+    return [*range(quick), *extended(*range(quick, int(os.environ.get(variable, default))))]
 
 
 def not_with(settings):

@@ -6,7 +6,7 @@ import jmsish
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis")
 def test_close_of_many_sessions_keeps_sends_and_acknowledgements(server, queue):
     """At a second for each session, the close would time out."""

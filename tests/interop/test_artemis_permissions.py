@@ -9,7 +9,7 @@ from tests.interop import fetch
 from tests.interop.brokers import Artemis
 from tests.interop.support import TIMEOUT, drain_queue, fill, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("artemis-permissions")]
+pytestmark = [pytest.mark.extended, pytest.mark.xdist_group("artemis-permissions")]
 
 # The worker's permissions on each address. The administrator has all of them everywhere.
 QUEUES = {

@@ -6,7 +6,7 @@ import pytest
 
 import jmsish
 from tests.interop.artemis_adapter import create_api
-from tests.interop.support import TIMEOUT, fill, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, extended, fill, on_brokers, wait_until
 from tests.support.scenarios.prefetch_scenarios import PrefetchScenarios
 
 
@@ -48,7 +48,7 @@ def receive_all(consumer, count):
 
 
 @on_brokers("artemis")
-@pytest.mark.parametrize("prefetch", [0, *slow(1), 1000])
+@pytest.mark.parametrize("prefetch", [0, *extended(1), 1000])
 @pytest.mark.parametrize("way", ["rollback", "recover"])
 class TestWhatMayPassAReturnedMessage:
     @pytest.fixture(autouse=True)

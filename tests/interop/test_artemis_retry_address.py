@@ -7,7 +7,7 @@ import pytest
 import jmsish
 from jmsish.cli.artemis import ArtemisManagement
 from jmsish.client.vendors.artemis.admin import ArtemisAdmin
-from tests.interop.support import TIMEOUT, drain_queue, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, drain_queue, extended, on_brokers, wait_until
 from tests.support.app import blocking_api
 from tests.support.cli.subscriptions import unique
 
@@ -70,7 +70,7 @@ class TestWithManagement:
         assert run_listener(server.url, name) == HELD
         assert f"listen to '{name}.in::{name}'" in caplog.text
 
-    @pytest.mark.parametrize("options", [{"concurrency": 3}, *slow({"concurrency": 3, "batch_size": "shared"})])
+    @pytest.mark.parametrize("options", [{"concurrency": 3}, *extended({"concurrency": 3, "batch_size": "shared"})])
     def test_message_is_kept_beside_other_units(self, server, name, options):
         create_queue(server.url, name, f"{name}.in")
         send_with_jms(server.url, f"{name}.in")

@@ -13,7 +13,7 @@ from tests.interop.brokers.base import free_port
 from tests.interop.support import TIMEOUT, drain_queue, wait_until
 from tests.support.docs.pages import code_blocks, read
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("artemis-setups")]
+pytestmark = [pytest.mark.extended, pytest.mark.xdist_group("artemis-setups")]
 
 CORE, SECURITY, PAGING = (
     next(block for block in code_blocks("docs/brokers/artemis.md", "xml") if text in block)

@@ -104,7 +104,7 @@ async def test_delivery_delay(api: Api) -> None:
 LARGE = 3_000_000
 
 
-@pytest.mark.parametrize("engine", ["native", pytest.param("proton", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("engine", ["native", pytest.param("proton", marks=pytest.mark.extended)])
 def test_streamed_body_is_whole_without_acknowledgements(artemis: str, engine: str) -> None:
     """Artemis settles only the last frame of such a message."""
     queue, bodies = f"unacknowledged-{uuid.uuid4().hex}", [bytes([number]) * LARGE for number in range(4)]

@@ -54,14 +54,14 @@ def test_what_an_openwire_consumer_receives(server, queue):
     assert output.decode() == ("text: Grüße" if server.is_recommended else "bytes")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("classic-defaults")
 def test_transactions_work_on_default_classic(server):
     card = conformance.check(server.url, only=["transaction-*"], timeout=TIMEOUT, quiet=0.05)
     assert card.passed and [result for result in card.results if result.result == conformance.FAIL] == []
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("classic", "classic-defaults")
 def test_selector_on_classic_passes_a_backlog_only_with_a_larger_page(server, connection, queue):
     session = connection.create_session(transacted=True)
@@ -80,7 +80,7 @@ class RecommendedDispatch(Dispatch):
     is_recommended = True
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.skipif(not os.environ.get("QDROUTERD"), reason="QDROUTERD does not name the router's command")
 @on_brokers("artemis")
 def test_recommended_dispatch_delivers_large_messages_in_order_after_a_rollback(server, tmp_path):
@@ -100,7 +100,7 @@ def test_recommended_dispatch_delivers_large_messages_in_order_after_a_rollback(
                 session.commit()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("broker-j-defaults")
 def test_doctor_names_the_settings_of_broker_j(server, doctor):
     assert "nodeAutoCreationPolicies" in doctor(server.url)["send"]["advice"]
@@ -109,7 +109,7 @@ def test_doctor_names_the_settings_of_broker_j(server, doctor):
     assert set(doctor(server.url, "--queue", "holding", "--timeout", "60")) == set()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("broker-j-defaults")
 @pytest.mark.parametrize("settings", [{}, {"messageGroupType": "STANDARD"}], ids=["default", "recommended"])
 def test_worker_on_broker_j_keeps_a_group_in_order_and_its_transactions(server, connection, settings):
@@ -139,7 +139,7 @@ class ArtemisWithFullDisk(Artemis):
         config.write_text(config.read_text().replace("<max-disk-usage>100<", "<max-disk-usage>0<"))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_doctor_names_the_disk_limit_of_artemis(tmp_path, doctor):
     with ArtemisWithFullDisk(tmp_path) as server:
         server.wait_for_log("AMQ222210")
@@ -164,7 +164,7 @@ class ArtemisWithSafeguard(Artemis):
         )
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_safeguard_of_artemis_keeps_unrouted_sends_but_no_notifications(tmp_path):
     with ArtemisWithSafeguard(tmp_path) as server:
         # Artemis sends notifications of these connections and of the consumer.

@@ -15,9 +15,9 @@ from tests.interop.support import (
     TIMEOUT,
     drain,
     drain_queue,
+    extended,
     fill,
     on_brokers,
-    slow,
     wait_until,
 )
 from tests.support.relay import Relay
@@ -297,7 +297,7 @@ class TestReceiving:
                 with consumer.receive(timeout=TIMEOUT).open() as stream:
                     assert (stream.read(size) if size < len(body) else stream.read()) == body[:size]
 
-    @on_brokers("artemis", *slow("classic", "broker-j", "rabbitmq"))
+    @on_brokers("artemis", *extended("classic", "broker-j", "rabbitmq"))
     @pytest.mark.parametrize("transacted", [False, True])
     def test_consumer_continues_after_settling_a_partly_read_stream(self, server, queue, transacted):
         """The body is larger than the socket buffers, so the broker would still be sending it."""
@@ -313,7 +313,7 @@ class TestReceiving:
             assert len(message.open().read()) == size
             session.commit() if transacted else message.acknowledge()
 
-    @on_brokers("artemis", *slow("classic", "broker-j", "rabbitmq"))
+    @on_brokers("artemis", *extended("classic", "broker-j", "rabbitmq"))
     @pytest.mark.parametrize("transacted", [False, True])
     def test_stream_survives_consumer_close_and_early_acknowledgement(self, server, queue, transacted):
         transacted = transacted and server.transactions
@@ -484,7 +484,7 @@ class TestTransactions:
         assert [len(body) for body in drain_queue(server.url, queue, 2)] == [300_000, 400_000]
 
 
-@on_brokers("classic-defaults", *slow("artemis", "broker-j"))
+@on_brokers("classic-defaults", *extended("artemis", "broker-j"))
 @pytest.mark.parametrize("mode", DeliveryMode, ids=lambda mode: mode.name)
 @pytest.mark.parametrize("prefetch", [0, 1])
 def test_durable_subscription_goes_on_after_its_backlog_was_polled(server, mode, prefetch):
@@ -506,7 +506,7 @@ def test_durable_subscription_goes_on_after_its_backlog_was_polled(server, mode,
     assert received == BODIES
 
 
-@on_brokers("classic-defaults", *slow("artemis", "broker-j"))
+@on_brokers("classic-defaults", *extended("artemis", "broker-j"))
 def test_lost_connection_does_not_count_against_the_message_behind_a_polled_one(server):
     """Classic could assign both to the consumer. That is a race inside the broker, so this tries several times."""
     address, counts = urlsplit(server.url), []

@@ -4,7 +4,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import drain_queue, on_brokers, slow, wait_until
+from tests.interop.support import drain_queue, extended, on_brokers, wait_until
 from tests.support.cli.subscriptions import unique
 
 
@@ -26,7 +26,7 @@ def fail_twice(url, source, target):
 
 
 @on_brokers("classic")
-@pytest.mark.parametrize("pattern", ["{},{}", *slow("{}, queue://{}?consumer.priority=1")])
+@pytest.mark.parametrize("pattern", ["{},{}", *extended("{}, queue://{}?consumer.priority=1")])
 def test_delayed_copy_returns_only_to_its_own_queue(server, pattern):
     other = unique("other")
     own = unique("own")

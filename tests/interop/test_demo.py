@@ -39,7 +39,7 @@ def test_demo_keeps_order_and_delivery_counts(server, engine):
     pytest.fail(f"a wrong count in four consecutive runs: {summary}")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("classic")
 @pytest.mark.parametrize("arguments", [[], ["--limit", "100"]], ids=["all", "limit"])
 def test_demo_loses_nothing(server, arguments):

@@ -136,7 +136,7 @@ def probe(function):
 
 
 def slow_probe(function):
-    PROBES.append(pytest.param(function, marks=pytest.mark.slow))
+    PROBES.append(pytest.param(function, marks=pytest.mark.extended))
     return function
 
 

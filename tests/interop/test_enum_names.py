@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.interop.support import on_brokers, slow
+from tests.interop.support import extended, on_brokers
 from tests.support.scenarios.enum_scenarios import EnumScenarios
 
 
-@on_brokers(*slow("artemis", "rabbitmq"))
+@on_brokers(*extended("artemis", "rabbitmq"))
 class TestEnums(EnumScenarios):
     @pytest.fixture
     def url(self, server):

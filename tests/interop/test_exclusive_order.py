@@ -36,7 +36,7 @@ pytestmark = pytest.mark.timeout(600 + 10 * KILLS)
 
 
 @on_brokers("artemis")
-@pytest.mark.parametrize("batch_size", ["shared", pytest.param("auto", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("batch_size", ["shared", pytest.param("auto", marks=pytest.mark.extended)])
 def test_kills_do_not_reorder_an_exclusive_queue(server, connection, batch_size):
     queue, workers, results, sent = f"q{uuid.uuid4().hex[:10]}", {}, [], 0
 

@@ -8,7 +8,7 @@ import pytest
 
 import jmsish
 from jmsish.client import listener_backoff
-from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, fill, on_brokers, slow, wait_until
+from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, extended, fill, on_brokers, wait_until
 from tests.support.failing_sessions import PROGRAMS, Broker, Program, Run, check_accounts, finish
 from tests.support.jms.api import AioApi, SyncApi
 from tests.support.jms.steps import MODES
@@ -31,7 +31,7 @@ LISTENERS = (("auto", "raise"), ("client", "recover"), ("transacted", "rollback"
 def on_programs(programs, servers=DEFAULTS, sample=SAMPLE):
     """Run a test with each program that each broker supports. All but the sample are slow."""
     cells = [
-        pytest.param(name, program, id=f"{name}-{program}", marks=[] if program in sample else pytest.mark.slow)
+        pytest.param(name, program, id=f"{name}-{program}", marks=[] if program in sample else pytest.mark.extended)
         for name in servers
         for program in programs
         if not (name in RABBITMQ and program.mode == "transacted")
@@ -39,7 +39,7 @@ def on_programs(programs, servers=DEFAULTS, sample=SAMPLE):
     return pytest.mark.parametrize(("server", "program"), cells, indirect=["server"])
 
 
-@pytest.fixture(params=["sync", *slow("aio")])
+@pytest.fixture(params=["sync", *extended("aio")])
 def api(request):
     return {"sync": SyncApi, "aio": AioApi}[request.param]("vm")
 

@@ -48,7 +48,7 @@ def output(url: str) -> str:
     return process.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", TESTS)
 def test_go_amqp(output: str, name: str) -> None:
     verdict = re.search(rf"^--- (\w+): {name} ", output, re.MULTILINE)

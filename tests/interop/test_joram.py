@@ -89,7 +89,7 @@ def test_all_196_tests_are_listed() -> None:
     assert sum(TESTS.values()) == 196
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", TESTS)
 def test_joram(results: dict[str, Results], name: str) -> None:
     failed = results[name].failed

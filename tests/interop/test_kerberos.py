@@ -84,7 +84,7 @@ def test_asyncio_gets_the_ticket_off_the_event_loop(kdc, server, queue, monkeypa
     assert threads and threading.current_thread() not in threads
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_reconnect_uses_the_current_ticket(kdc, server, queue):
     kinit(kdc, "alice")
     with jmsish.connect(failover_url(server), **KERBEROS) as connection:

@@ -9,7 +9,7 @@ import pytest
 
 import jmsish
 import jmsish.aio
-from tests.interop.support import TIMEOUT, on_brokers, slow
+from tests.interop.support import TIMEOUT, extended, on_brokers
 from tests.support.relay import Relay
 
 BEGIN = b"\x00\x53\x11"
@@ -43,7 +43,7 @@ def engine(request):
     return request.param
 
 
-@on_brokers("artemis", *slow("classic", "broker-j"))
+@on_brokers("artemis", *extended("classic", "broker-j"))
 @pytest.mark.parametrize("transacted", [False, True])
 def test_sessions_that_have_timed_out_leave_the_connection_usable(server, queue, engine, transacted, monkeypatch):
     with closing(Partition(server.port)) as partition, jmsish.connect(partition.url, engine=engine) as connection:
@@ -62,7 +62,7 @@ def test_sessions_that_have_timed_out_leave_the_connection_usable(server, queue,
             assert consumer.receive(TIMEOUT).body == "order"
 
 
-@on_brokers("artemis", *slow("classic"))
+@on_brokers("artemis", *extended("classic"))
 def test_subscription_that_has_timed_out_can_be_opened_again(server, queue, engine, monkeypatch):
     topic = jmsish.Topic(f"{queue.name}.topic")
     with (
@@ -81,7 +81,7 @@ def test_subscription_that_has_timed_out_can_be_opened_again(server, queue, engi
         assert session.create_durable_consumer(topic, "orders").receive(TIMEOUT).body == "order"
 
 
-@on_brokers("artemis", *slow("classic", "broker-j"))
+@on_brokers("artemis", *extended("classic", "broker-j"))
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("kind", ["consumer", "producer", "session"])
 def test_close_during_a_restore_is_answered(server, queue, engine, kind, transacted):

@@ -7,7 +7,7 @@ from jmsish import AcknowledgeMode
 from jmsish.testing import RouterNetwork
 from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers
 
-pytestmark = [on_brokers("artemis"), pytest.mark.slow]
+pytestmark = [on_brokers("artemis"), pytest.mark.extended]
 
 # Artemis keeps a message above 100 KiB in a file, and can answer a drain while it is still sending it.
 sizes = pytest.mark.parametrize("size", [40_000, 300_000])

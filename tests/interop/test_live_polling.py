@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 import jmsish
-from tests.interop.support import TIMEOUT, fill, on_brokers, slow
+from tests.interop.support import TIMEOUT, extended, fill, on_brokers
 from tests.support.live_sender import LiveSender
 from tests.support.relay import DOWN, Relay
 
@@ -16,7 +16,7 @@ ROUNDS = 300
 BODIES = list("abcdef")
 
 
-@on_brokers(*slow("classic"))
+@on_brokers(*extended("classic"))
 @pytest.mark.parametrize("prefetch", [2, 1000])
 def test_new_message_does_not_stall_a_poll(server, prefetch):
     name = uuid.uuid4().hex
@@ -47,7 +47,7 @@ class SlowLink(Relay):
         sink.shutdown(socket.SHUT_WR)
 
 
-@on_brokers(*slow("classic"))
+@on_brokers(*extended("classic"))
 @pytest.mark.parametrize("prefetch", [0, 3, 4])
 def test_polls_on_a_slow_link_get_every_message(server, queue, prefetch):
     """Two large messages follow each other at the end of the first credit, and Classic has assigned further ones."""

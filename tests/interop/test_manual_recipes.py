@@ -11,7 +11,7 @@ import jmsish
 from jmsish.cli.main import main
 from jmsish.types import Byte, Char, Decimal64, Float, Long, Short, Symbol, Timestamp, UInt
 from tests.interop import fetch
-from tests.interop.support import PEERS, TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, slow, wait_until
+from tests.interop.support import PEERS, TIMEOUT, drain, drain_queue, extended, fill, not_with, on_brokers, wait_until
 from tests.interop.test_replay import create_queue as create_queue
 from tests.interop.test_replay import url as url
 from tests.support.app import run_until, take_bodies
@@ -22,7 +22,7 @@ REJECTED = 2
 OTHERS = ("rabbitmq:quorum", "rabbitmq:classic", "classic", "classic-defaults")
 
 
-@on_brokers("rabbitmq:quorum", "artemis", *slow("rabbitmq:classic", "classic", "classic-defaults", "broker-j"))
+@on_brokers("rabbitmq:quorum", "artemis", *extended("rabbitmq:classic", "classic", "classic-defaults", "broker-j"))
 class TestManual(ManualScenarios):
     pass
 
@@ -63,7 +63,7 @@ def test_corrected_letter_has_its_types_in_java(url, connection, create_queue, c
         assert corrected["properties"] == expected["properties"] | {"case": ["String", name]}
 
 
-@on_brokers("artemis", *slow(*OTHERS))
+@on_brokers("artemis", *extended(*OTHERS))
 class TestBrokersOwnLetters:
     """Each test begins with the letters "first", "second" and "third" in the broker's own dead-letter queue."""
 
@@ -122,7 +122,7 @@ class TestBrokersOwnLetters:
         assert browse().keys() == {"first", "third"}
 
 
-@on_brokers(*slow("classic", "classic-scheduler-defaults"))
+@on_brokers(*extended("classic", "classic-scheduler-defaults"))
 @not_with("defaults")
 def test_saved_occurrence_of_a_schedule_is_sent_once(url, connection, create_queue, capfd):
     source, target = create_queue(), create_queue()
@@ -135,7 +135,7 @@ def test_saved_occurrence_of_a_schedule_is_sent_once(url, connection, create_que
     assert drain_queue(url, target, 2) == ["order", "last"]
 
 
-@on_brokers(*slow("artemis", "classic", "rabbitmq:quorum"))
+@on_brokers(*extended("artemis", "classic", "rabbitmq:quorum"))
 def test_changing_a_subscription_leaves_the_new_one_its_events(server):
     topic, old, new = jmsish.Topic(unique("events")), unique("old"), unique("new")
     options = {"declare": True} if server.name == "rabbitmq" else {}
@@ -150,7 +150,7 @@ def test_changing_a_subscription_leaves_the_new_one_its_events(server):
         assert drain(session.create_durable_consumer(topic, new), 1) == ["event"]
 
 
-@on_brokers(*slow("rabbitmq:quorum"))
+@on_brokers(*extended("rabbitmq:quorum"))
 def test_converting_a_queue_to_a_single_active_consumer(url):
     name, exchange, handled = unique("orders"), unique("shop"), []
 
@@ -178,7 +178,7 @@ def test_converting_a_queue_to_a_single_active_consumer(url):
 
 
 class TestMoveSaysWhatItHasLeft:
-    @on_brokers("artemis", *slow(*OTHERS))
+    @on_brokers("artemis", *extended(*OTHERS))
     @pytest.mark.parametrize("is_remote", [False, True])
     def test_backlog_moves_without_a_remark(self, url, create_queue, capfd, is_remote):
         source, target = create_queue(), create_queue()
@@ -211,7 +211,7 @@ class TestMoveSaysWhatItHasLeft:
 
         return fill_deep
 
-    @on_brokers(*slow("artemis", "classic-defaults"))
+    @on_brokers(*extended("artemis", "classic-defaults"))
     @not_with("recommended")
     def test_match_deep_in_the_queue(self, server, url, fill_deep, capfd):
         source = server.create_queue("paged" if server.name == "artemis" else "plain").name
@@ -221,7 +221,7 @@ class TestMoveSaysWhatItHasLeft:
         assert output == ""
         assert "matching messages remain" in errors
 
-    @on_brokers(*slow("artemis"))
+    @on_brokers(*extended("artemis"))
     def test_batch_above_what_artemis_keeps_in_memory(self, server, url, fill_deep, capfd):
         source, target = server.create_queue("paged").name, unique("target")
         fill_deep(source, 300, 1000)

@@ -4,7 +4,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import drain, drain_queue, fill, on_brokers, slow
+from tests.interop.support import drain, drain_queue, extended, fill, on_brokers
 from tests.interop.test_artemis_retry_address import manage
 from tests.support.cli.subscriptions import unique
 
@@ -15,7 +15,7 @@ def source(server, queue):
     return queue.name
 
 
-@on_brokers("artemis", "classic", "rabbitmq", *slow("broker-j"))
+@on_brokers("artemis", "classic", "rabbitmq", *extended("broker-j"))
 @pytest.mark.parametrize("is_remote", [False, True])
 def test_topic_without_subscribers_takes_messages_only_with_the_flag(server, source, is_remote):
     url = f"{server.url}?jms.declare=true" if server.name == "rabbitmq" else server.url
@@ -57,7 +57,7 @@ def test_divert_counts_as_a_subscriber(server, connection, source):
     assert drain(consumer, 1) == ["order"]
 
 
-@on_brokers(*slow("broker-j"))
+@on_brokers(*extended("broker-j"))
 class TestExchangeOfBrokerJ:
     @pytest.mark.parametrize("is_remote", [False, True])
     def test_queue_takes_messages_but_an_exchange_only_with_the_flag(self, server, source, capfd, is_remote):

@@ -10,7 +10,7 @@ import pytest
 import jmsish
 from jmsish import AcknowledgeMode
 from jmsish.client.requeue import drain_and_requeue
-from tests.interop.support import TIMEOUT, fill, on_brokers, slow
+from tests.interop.support import TIMEOUT, extended, fill, on_brokers
 from tests.support.delay_proxy import DelayProxy
 
 CYCLES = int(os.environ.get("JMSISH_ORDER_CYCLES", "12"))
@@ -77,20 +77,20 @@ def count_reordered(server, queue, way, prefetch, cycles=CYCLES):
     return reordered
 
 
-@on_brokers("artemis", *slow("classic", "broker-j", "rabbitmq:quorum"))
-@pytest.mark.parametrize("prefetch", [*slow(1), 10, *slow(1000)])
+@on_brokers("artemis", *extended("classic", "broker-j", "rabbitmq:quorum"))
+@pytest.mark.parametrize("prefetch", [*extended(1), 10, *extended(1000)])
 def test_recover(server, queue, prefetch):
     assert count_reordered(server, queue, "recover", prefetch) == 0
 
 
-@on_brokers("artemis", *slow("classic", "broker-j"))
-@pytest.mark.parametrize("prefetch", [*slow(1), 10, *slow(1000)])
+@on_brokers("artemis", *extended("classic", "broker-j"))
+@pytest.mark.parametrize("prefetch", [*extended(1), 10, *extended(1000)])
 def test_rollback(server, queue, prefetch):
     assert count_reordered(server, queue, "rollback", prefetch) == 0
 
 
 @on_brokers("artemis")
-@pytest.mark.parametrize("prefetch", slow(1, 10))
+@pytest.mark.parametrize("prefetch", extended(1, 10))
 @pytest.mark.parametrize("way", ["refused commit", "unread"])
 def test_requeue_without_a_discharge(server, queue, way, prefetch):
     # Artemis does not renew a link's 1,000 credits while its address is full.

@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 import jmsish
-from tests.interop.support import TIMEOUT, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, extended, on_brokers, wait_until
 from tests.support.jms.telemetry import Recorder
 
 proton = pytest.importorskip("proton")
@@ -14,7 +14,7 @@ utils = pytest.importorskip("proton.utils")
 reactor = pytest.importorskip("proton.reactor")
 sqlalchemy = pytest.importorskip("sqlalchemy")
 
-pytestmark = on_brokers("classic-defaults", *slow("artemis", "broker-j", "rabbitmq:quorum", "bundled"))
+pytestmark = on_brokers("classic-defaults", *extended("artemis", "broker-j", "rabbitmq:quorum", "bundled"))
 
 
 class Capability(reactor.LinkOption):

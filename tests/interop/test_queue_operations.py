@@ -53,7 +53,7 @@ class RealScenarios(Real, OperationScenarios, FailureScenarios, CommandScenarios
         assert "needs the bundled broker" in capsys.readouterr().err
         assert set(list_nodes()) <= before
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_ten_thousand_calls_leak_nothing(self, jms, name, list_nodes):
         jms.declare_queue(name)
         before = set(list_nodes())

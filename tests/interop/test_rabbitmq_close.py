@@ -14,7 +14,7 @@ import pytest
 import jmsish
 from jmsish import AcknowledgeMode
 from tests.interop.brokers import rabbitmq_cluster
-from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, drain_queue, extended, fill, on_brokers, wait_until
 from tests.support.app import blocking_api, take
 from tests.support.engine.markers import needs_proton
 
@@ -39,7 +39,7 @@ def list_remaining(url, queue):
 
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize(
-    ("closed", "consumer_count"), [("connection", 4), pytest.param("session", 1, marks=pytest.mark.slow)]
+    ("closed", "consumer_count"), [("connection", 4), pytest.param("session", 1, marks=pytest.mark.extended)]
 )
 def test_close_beside_a_paused_leader_repeats_nothing(server, connection, queue, closed, consumer_count):
     fill(server.url, queue, BODIES)
@@ -53,7 +53,7 @@ def test_close_beside_a_paused_leader_repeats_nothing(server, connection, queue,
     assert list_remaining(server.url, queue) == ["marker"]
 
 
-@on_brokers(*slow("rabbitmq:quorum"))
+@on_brokers(*extended("rabbitmq:quorum"))
 @pytest.mark.parametrize("engine", ["native", pytest.param("proton", marks=needs_proton)])
 def test_session_can_begin_while_another_waits_for_its_queue(server, queue, engine):
     """RabbitMQ would ignore a begin on the channel of the waiting session."""
@@ -67,7 +67,7 @@ def test_session_can_begin_while_another_waits_for_its_queue(server, queue, engi
             connection.create_session().create_producer(server.create_queue()).send("invoice")
 
 
-@on_brokers(*slow("rabbitmq:quorum"))
+@on_brokers(*extended("rabbitmq:quorum"))
 @pytest.mark.parametrize("closed", ["session", "connection"])
 def test_close_raises_if_the_end_of_another_queue_has_dropped_its_acknowledgements(server, connection, queue, closed):
     doomed = f"{queue.name}.doomed"
@@ -115,7 +115,7 @@ def stopping_worker(api, url, queue, **options):
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize("api", ["aio", *slow("sync")])
+@pytest.mark.parametrize("api", ["aio", *extended("sync")])
 def test_workers_stop_beside_a_paused_leader_repeats_nothing(server, queue, api):
     fill(server.url, queue, BODIES)
     with stopping_worker(api, server.url, queue) as (worker, finish_handlers), server.pause_leader(queue.name):
@@ -142,7 +142,7 @@ def check_returned(url, queue, count):
     assert max(message.delivery_count for message in returned) == 2
 
 
-@on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic"))
+@on_brokers("rabbitmq:quorum", *extended("rabbitmq:classic"))
 @pytest.mark.parametrize("backlog", [62, 100])
 def test_close_returns_the_other_messages_in_order_and_counts_one_delivery(server, connection, queue, backlog):
     fill(server.url, queue, BODIES[:backlog])
@@ -150,7 +150,7 @@ def test_close_returns_the_other_messages_in_order_and_counts_one_delivery(serve
     check_returned(server.url, queue, backlog - 55)
 
 
-@on_brokers(*slow("rabbitmq:quorum"))
+@on_brokers(*extended("rabbitmq:quorum"))
 def test_close_that_times_out_returns_them_likewise(server, queue):
     """The drain does not finish, so the client returns nothing itself, and the detach returns everything."""
     fill(server.url, queue, BODIES[:62])
@@ -167,7 +167,7 @@ def nodes(tmp_path_factory):
         yield nodes
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestCluster:
     """The first node leads each queue, and the client is connected to the last."""
 

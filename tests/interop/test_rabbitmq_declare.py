@@ -178,7 +178,7 @@ class TestWorker(Real, WorkerScenarios):
         run_until(worker, dead_lettered=1)
         assert attempts == expected
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_single_active_consumer_keeps_a_second_worker_waiting(self, server, declaring, name):
         server.declare_queue(name, delivery_limit=-1, single_active_consumer=True)
         active, standby = jmsish.Worker(declaring), jmsish.Worker(declaring)

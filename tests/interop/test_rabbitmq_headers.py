@@ -11,7 +11,7 @@ import pytest
 import jmsish
 from jmsish.cli.main import main
 from tests.interop.brokers import rabbitmq_release
-from tests.interop.support import TIMEOUT, on_brokers, slow
+from tests.interop.support import TIMEOUT, extended, on_brokers
 from tests.support.app import run_until, take, wait_for
 from tests.support.outbox.projects import SQLAlchemyProject
 
@@ -195,7 +195,7 @@ def copy_all(server, channel, source, target, tmp_path):
 
 @on_brokers("rabbitmq")
 @pytest.mark.parametrize("copy", COPIES)
-@pytest.mark.parametrize("engine", ["native", *slow("proton")])
+@pytest.mark.parametrize("engine", ["native", *extended("proton")])
 def test_copy_lacks_only_the_headers_that_would_block_its_queue(copy_all, copy, engine):
     null, odd_keys, reserved = copy_all(FEW_HEADERS, copy, engine)
     assert null["header"] is None
@@ -204,7 +204,7 @@ def test_copy_lacks_only_the_headers_that_would_block_its_queue(copy_all, copy, 
     assert reserved.keys().isdisjoint(FEW_HEADERS[2])
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("rabbitmq:classic", "rabbitmq:quorum")
 @pytest.mark.parametrize("copy", COPIES)
 class TestWholeTable:
@@ -218,7 +218,7 @@ class TestWholeTable:
         copy_all(ODD_HEADERS, copy)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("rabbitmq:classic")
 def test_resent_envelope_can_be_received(copy_all):
     copy_all(PLAIN_HEADERS + ODD_HEADERS, save_and_resend)
@@ -234,7 +234,7 @@ def test_worker_dead_letters_what_it_cannot_read(server, channel, source, target
     assert len(take_with_pika(channel, target, count)) == count
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("rabbitmq:classic")
 @pytest.mark.parametrize(
     "headers",
@@ -262,7 +262,7 @@ def test_header_that_rabbitmq_cannot_convert_is_dropped_or_blocks_the_queue(serv
     assert take_with_pika(channel, source, 1) == {b"0": headers}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("rabbitmq:stream")
 def test_null_header_stops_the_consumers_of_a_stream_on_older_releases(server, channel, source):
     """The broker's page names this case."""

@@ -11,7 +11,7 @@ from jmsish.client.vendors.rabbitmq.management import ManagementClient
 from jmsish.client.vendors.rabbitmq.provisioner import declarer_of, queues_of
 from jmsish.client.vendors.rabbitmq.queues import UNDESCRIBED, queue_name
 from tests.interop.brokers import rabbitmq_release
-from tests.interop.support import TIMEOUT, drain_queue, fill, on_brokers, slow
+from tests.interop.support import TIMEOUT, drain_queue, extended, fill, on_brokers
 from tests.interop.test_rabbitmq_declare import Real, add_user
 from tests.support.app import blocking_api, take_bodies, wait_for
 from tests.support.relay import Relay
@@ -50,7 +50,7 @@ def subscribe(worker, name, handler=lambda message: None, topic=None, **options)
 
 
 class TestAlarms(Real, DeclareFixtures):
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_queue_operations_name_the_alarm_and_send_nothing(self, server, queue):
         with jmsish.JMSTemplate(server.url, timeout=TIMEOUT) as jms:
             jms.send(queue, "order")
@@ -63,7 +63,7 @@ class TestAlarms(Real, DeclareFixtures):
                     jms.declare_queue(queue, exclusive_consumer=True, timeout=2)
             assert not caught.value.outcome_unknown and jms.queue_info(queue).available == 1
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_topic_consumer_closes_although_it_cannot_unbind(self, server, session, name):
         consumer = session.create_consumer(jmsish.Topic(name))
         queue = queue_name(consumer._core.queue_address)
@@ -71,9 +71,9 @@ class TestAlarms(Real, DeclareFixtures):
             consumer.close()
         wait_for(lambda: queue not in server.list_queues())
 
-    @pytest.mark.parametrize("kind", ["memory", *slow("disk")])
-    @pytest.mark.parametrize("api_name", ["sync", *slow("aio")])
-    @pytest.mark.parametrize("moment", ["start", *slow("reconnect", "failover", "failover with a plain topic")])
+    @pytest.mark.parametrize("kind", ["memory", *extended("disk")])
+    @pytest.mark.parametrize("api_name", ["sync", *extended("aio")])
+    @pytest.mark.parametrize("moment", ["start", *extended("reconnect", "failover", "failover with a plain topic")])
     def test_worker_drains_what_exists(self, server, declaring, name, kind, api_name, moment):
         handled = []
         with ExitStack() as stack:
@@ -106,7 +106,7 @@ class TestAlarms(Real, DeclareFixtures):
             wait_for(lambda: worker.health.healthy)
         assert sorted(handled) == ["event", "event", "hold", "requeue", "retry"]
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_missing_targets_are_declared_after_the_alarm(self, server, url, declaring, name, own_queues):
         server.declare_queue(name)
         fill(url, name, ["good", "bad"])
@@ -121,7 +121,7 @@ class TestAlarms(Real, DeclareFixtures):
         assert take_bodies(url, f"{name}.dead") == ["bad"]
         assert own_queues() == ["N", "N.dead", "N.delay.1000"]
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_only_a_missing_queue_waits_and_says_why(self, server, name):
         with jmsish.connect(server.url, declare=True, request_timeout=2) as connection:
             connection._driver.run(queues_of(connection._core).declare_private(name, {}))  # Deleted with a consumer.
@@ -133,7 +133,7 @@ class TestAlarms(Real, DeclareFixtures):
                     session.create_producer(f"{name}.missing")
             assert name in server.list_queues()
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_changed_topic_is_noticed_after_the_alarm(self, server, declaring, name):
         with subscribe(jmsish.Worker(declaring), name, topic=f"{name}.old"):
             pass
@@ -144,7 +144,7 @@ class TestAlarms(Real, DeclareFixtures):
             fill(server.url, f"topic://{name}.new", ["event"])
             wait_for(lambda: worker.health.processed)
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_backlog_that_could_not_be_counted_is_not_discarded(self, server, url, declaring, name):
         """The alarm ends between a worker's check of the subscription and its subscribing."""
         with jmsish.connect(declaring) as connection:
@@ -227,7 +227,7 @@ class TestRemovedBinding(Real, DeclareFixtures):
     def remove_binding(self, server, name):
         server.manage("DELETE", f"bindings/%2F/e/amq.topic/q/{name}.subscription/{name}")
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_binding_is_restored_with_the_default_interval(self, server, url, declaring, name):
         with subscribe(jmsish.Worker(declaring), name) as worker:
             for _ in range(2):  # The first check follows the subscription closely.
@@ -236,7 +236,7 @@ class TestRemovedBinding(Real, DeclareFixtures):
             fill(url, f"topic://{name}", ["event"])
             wait_for(lambda: worker.health.processed)
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_binding_that_cannot_be_restored_is_reported(self, server, url, declaring, name, monkeypatch, caplog):
         monkeypatch.setattr(rabbitmq_monitor, "CHECK_SECONDS", 0)
         with subscribe(jmsish.Worker(declaring), name):

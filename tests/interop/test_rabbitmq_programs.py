@@ -155,7 +155,7 @@ def test_listener_on_dlq_needs_its_high_limit(url, has_limit, capsys):
     assert capsys.readouterr().out == ("RabbitMQ gave up on sofa\n" if has_limit else "")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("page", ["celery", "ordering", "outbox"])
 def test_guide_that_runs_a_worker(url, tmp_path, page):
     source = find_blocks(f"docs/how-to/{page}.md", "")
@@ -163,20 +163,20 @@ def test_guide_that_runs_a_worker(url, tmp_path, page):
     run_python("-c", STAND_IN.format(url=url) + source, cwd=tmp_path)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_guide_that_tests_a_worker(url):
     source = STAND_IN.format(url=url) + find_blocks("docs/how-to/web-applications.md", "get_price") + CHECK_WEB_GUIDE
     run_python("-c", f"{source}\nwith jmsish.JMSTemplate(RabbitMQ.url) as jms:\n    test_get_price(RabbitMQ.url, jms)")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_portable_test_of_the_testing_guide(url, tmp_path, monkeypatch):
     monkeypatch.setenv("TEST_BROKER_URL", url)
     (tmp_path / "test_page.py").write_text(find_blocks("docs/how-to/testing.md", ""), "utf-8")
     assert "1 passed" in run_python(*PYTEST, "--rootdir=.", "-k", "any_broker", cwd=tmp_path).stdout
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("page", "variable", "destination", "options"),
     [
@@ -198,7 +198,7 @@ def test_guide_that_defines_a_worker(url, tmp_path, page, variable, destination,
         wait_for(lambda: sum(each["processed"] for each in report(monitoring)["workers"][0]["listeners"]) == 1)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("preparations", "service"),
     [
@@ -231,7 +231,7 @@ def running(arguments, folder, url):
     assert process.returncode == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(1000)
 def test_two_workers_and_their_waiting_retries_survive_restarts(server, vhost):
     with DeclaringShop(f"{server.url}?jms.vhost={vhost}", "shop") as shop:
@@ -240,6 +240,6 @@ def test_two_workers_and_their_waiting_retries_survive_restarts(server, vhost):
         shop.check()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_inbox_and_outbox_survive_killed_processes(url, tmp_path):
     run_with_kills(tmp_path, url, kills=6)

@@ -26,7 +26,7 @@ class TestRabbitMQ(PublishingScenarios):
         with pytest.raises(jmsish.IllegalStateError, match="use it without declaring it"):
             other.declare_exchange(name, "topic")
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_bound_queue_expires_after_its_consumer(self, server, connection, other, name):
         other.declare_queue(name, arguments={"x-expires": 3000})
         other.bind_queue(name, "amq.direct", name)

@@ -17,7 +17,7 @@ from tests.support.app import run_until, take_bodies, wait_for
 from tests.support.live_sender import LiveSender
 from tests.support.scenarios.rabbitmq_count_scenarios import release_one
 
-pytestmark = [on_brokers("rabbitmq"), pytest.mark.slow]
+pytestmark = [on_brokers("rabbitmq"), pytest.mark.extended]
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import pytest
 import jmsish
 from jmsish.cli.queue_scan import QueueScan, scan_queue
 from tests.interop.brokers import rabbitmq_release
-from tests.interop.support import drain_queue, fill, on_brokers, slow
+from tests.interop.support import drain_queue, extended, fill, on_brokers
 from tests.interop.test_rabbitmq_declare import Real, add_user, count_deliveries
 from tests.support.app import run_until, take, take_bodies, wait_for
 from tests.support.scenarios.scan_scenarios import ScanFixtures, ScanScenarios, send
@@ -20,7 +20,7 @@ class TestScan(Real, ScanScenarios):
 
 
 class TestRealQueues(Real, ScanFixtures):
-    @pytest.fixture(params=[*slow("classic"), "quorum"])
+    @pytest.fixture(params=[*extended("classic"), "quorum"])
     def queue(self, request, server, name):
         server.declare_queue(
             name, queue_type=request.param, **{"delivery_limit": -1} if request.param == "quorum" else {}
@@ -39,7 +39,7 @@ class TestRealQueues(Real, ScanFixtures):
             wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 5)
         assert calls == [(body, 1) for body in "01234"]
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_much_browsed_dead_letter_is_replayed_with_fresh_attempts(self, url, declaring, run, name):
         worker, calls = jmsish.Worker(declaring), []
 
@@ -59,7 +59,7 @@ class TestRealQueues(Real, ScanFixtures):
         assert (attempt, message.delivery_count) == (1, 1)
         assert "x-delivery-count" not in message.annotations
 
-    @pytest.mark.parametrize("count", [150, *slow(5000)])
+    @pytest.mark.parametrize("count", [150, *extended(5000)])
     def test_partial_reading_keeps_the_order(self, url, run, queue, count):
         """A quorum queue would put the first message behind the others that were read before."""
         bodies = [str(number) for number in range(count)]
@@ -68,7 +68,7 @@ class TestRealQueues(Real, ScanFixtures):
             assert run("browse", queue, "-n", str(shown))[0] == bodies[:shown]
         assert drain_queue(url, queue, count) == bodies
 
-    @pytest.mark.parametrize("command", ["receive", "move", *slow("move --window 20")])
+    @pytest.mark.parametrize("command", ["receive", "move", *extended("move --window 20")])
     def test_taking_some_after_a_browse_keeps_the_order_of_the_rest(self, server, url, run, queue, command):
         """A quorum queue would put prefetched messages behind all that the browse has returned."""
         bodies = [str(number) for number in range(100)]
@@ -80,7 +80,7 @@ class TestRealQueues(Real, ScanFixtures):
             run(verb, queue, *target, "-n", count, *options)
         assert drain_queue(url, queue, 43) == bodies[57:]
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_selecting_keeps_the_order_of_the_rest(self, server, url, run, queue):
         send(url, queue, range(100))
         target = server.create_queue().name
@@ -93,7 +93,7 @@ class TestRealQueues(Real, ScanFixtures):
         run("browse", queue, "-n", "1")
         assert [message.jms_redelivered for message in take(url, queue, 3)] == [True, False, False]
 
-    @pytest.mark.parametrize("number", [signal.SIGINT, *slow(signal.SIGTERM)])
+    @pytest.mark.parametrize("number", [signal.SIGINT, *extended(signal.SIGTERM)])
     def test_stopped_command_counts_no_failure_and_keeps_the_order(self, url, run, queue, monkeypatch, number):
         bodies, decode = [str(n) for n in range(100)], QueueScan.decode
         fill(url, queue, bodies)

@@ -7,7 +7,7 @@ import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode
-from tests.interop.support import RABBITMQ, TIMEOUT, fill, on_brokers, slow, wait_until
+from tests.interop.support import RABBITMQ, TIMEOUT, extended, fill, on_brokers, wait_until
 from tests.support.relay import Relay
 from tests.support.supervision import run_worker_command
 
@@ -110,7 +110,7 @@ def test_worker_gets_the_messages_of_an_outage_before_its_first_message(server, 
 
 
 @streams
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("skew", [-300, 0, 300])
 def test_early_reconnect_replays_no_history_whatever_the_clients_clock_says(server, network, queue, skew):
     publish(server, queue, range(3))
@@ -123,7 +123,7 @@ def test_early_reconnect_replays_no_history_whatever_the_clients_clock_says(serv
 
 
 @streams
-@pytest.mark.parametrize("start", ["next", *slow(5)])
+@pytest.mark.parametrize("start", ["next", *extended(5)])
 def test_worker_gets_every_message_of_a_recreated_stream(server, queue, start):
     worker, handled = jmsish.Worker(server.url, rabbitmq_stream_offset=start), []
     worker.listener(queue)(lambda message: handled.append(int(message.body)))

@@ -11,7 +11,7 @@ from jmsish.codec.states import Released
 from tests.interop.brokers import rabbitmq_release
 from tests.interop.support import TIMEOUT, drain, fill, on_brokers
 
-pytestmark = [on_brokers("rabbitmq:quorum"), pytest.mark.slow]
+pytestmark = [on_brokers("rabbitmq:quorum"), pytest.mark.extended]
 
 SECONDS = 1
 

@@ -10,7 +10,7 @@ from tests.interop.brokers.rabbitmq import CertificateRabbitMQ
 from tests.interop.support import TIMEOUT
 from tests.support.app import blocking_api
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("rabbitmq-certificates")]
+pytestmark = [pytest.mark.extended, pytest.mark.xdist_group("rabbitmq-certificates")]
 VHOSTS = {"/": "%2F", "shop": "shop", "/eu": "%2Feu"}
 
 

@@ -4,7 +4,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import TIMEOUT, drain, drain_queue, fill, not_with, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, drain, drain_queue, extended, fill, not_with, on_brokers, wait_until
 from tests.interop.test_artemis_differences import core_client
 from tests.support.app import run_until, take
 from tests.support.cli.subscriptions import unique
@@ -28,12 +28,12 @@ def url(server):
     return server.url
 
 
-@on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic", "artemis", "classic", "broker-j"))
+@on_brokers("rabbitmq:quorum", *extended("rabbitmq:classic", "artemis", "classic", "broker-j"))
 class TestReplay(ReplayScenarios):
     expired_count = 250  # More than Classic's page of 200.
 
 
-@on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic"))
+@on_brokers("rabbitmq:quorum", *extended("rabbitmq:classic"))
 class TestExpiredOnRabbitMQ:
     @pytest.fixture
     def dead(self, server, url, create_queue, capfd):
@@ -79,7 +79,7 @@ class TestExpiredOnRabbitMQ:
         assert drain_queue(url, queue, 1) == ["last"]
 
 
-@on_brokers(*slow("classic"))
+@on_brokers(*extended("classic"))
 @pytest.mark.parametrize("prefetch", [0, 1])
 def test_poll_finds_every_queued_message_on_classic(url, connection, queue, prefetch):
     """A move ends at the first poll that finds nothing."""
@@ -88,7 +88,7 @@ def test_poll_finds_every_queued_message_on_classic(url, connection, queue, pref
     assert drain(connection.create_session().create_consumer(queue, prefetch=prefetch), 1) == bodies
 
 
-@on_brokers("artemis", *slow("classic", "classic-defaults"))
+@on_brokers("artemis", *extended("classic", "classic-defaults"))
 def test_brokers_letter_does_not_follow_a_workers_older_record(server, url, connection, create_queue):
     orders, invoices = create_queue(), create_queue()
     worker = jmsish.Worker(url)
@@ -138,7 +138,7 @@ def test_text_property_named_cc_is_data(url, connection, create_queue):
     assert drain_queue(url, copied) == []
 
 
-@on_brokers(*slow("classic", "classic-scheduler-defaults"))
+@on_brokers(*extended("classic", "classic-scheduler-defaults"))
 @not_with("defaults")
 def test_forwarding_does_not_repeat_classics_schedule(url, connection, create_queue):
     source, target = (create_queue() for _ in range(2))
@@ -172,7 +172,7 @@ def test_forwarding_does_not_repeat_a_delay(url, connection, queue, create_queue
     assert "x-opt-delivery-delay" not in take(url, target)[0].annotations
 
 
-@on_brokers(*slow("artemis"))
+@on_brokers(*extended("artemis"))
 def test_core_client_reads_a_forwarded_message_that_was_compressed(server, connection, create_queue):
     source, target = (create_queue() for _ in range(2))
     with core_client(server, "compress", source, target) as java:
@@ -180,7 +180,7 @@ def test_core_client_reads_a_forwarded_message_that_was_compressed(server, conne
         assert java.wait(TIMEOUT) == 0
 
 
-@on_brokers(*slow("artemis"))
+@on_brokers(*extended("artemis"))
 def test_replayed_letter_of_a_core_client_keeps_its_inbox_key(server, url, connection, queue):
     assert core_client(server, "send", queue.name).wait(TIMEOUT) == 0
     with connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT) as session:

@@ -7,7 +7,7 @@ from tests.interop.lab.load import CommitLog
 from tests.interop.support import JAVA_BROKERS, on_brokers
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers(*JAVA_BROKERS)
 class TestRecovery:
     def test_persistent_messages_survive_restart(self, server):

@@ -4,7 +4,7 @@ import pytest
 
 import jmsish
 from tests.interop.brokers import rabbitmq_release
-from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, fill, on_brokers, slow
+from tests.interop.support import RABBITMQ, TIMEOUT, drain_queue, extended, fill, on_brokers
 from tests.support.scenarios.retry_loop_scenarios import (
     QUEUES,
     ExampleLoop,
@@ -18,21 +18,21 @@ from tests.support.scenarios.retry_loop_scenarios import (
 INDIVIDUAL = jmsish.AcknowledgeMode.INDIVIDUAL
 
 
-@on_brokers("artemis", *slow("classic-defaults"))
+@on_brokers("artemis", *extended("classic-defaults"))
 class TestSimpleLoops(RetryLoopScenarios):
-    @pytest.fixture(params=[TutorialLoop, *slow(ExampleLoop)])
+    @pytest.fixture(params=[TutorialLoop, *extended(ExampleLoop)])
     def loop(self, request, server, monkeypatch):
         return request.param(server.url, monkeypatch)
 
 
-@on_brokers("artemis", *slow("classic-defaults"))
+@on_brokers("artemis", *extended("classic-defaults"))
 class TestProductionLoop(ServiceLoopScenarios):
     @pytest.fixture
     def loop(self, server, monkeypatch):
         return ProductionLoop(server.url, monkeypatch)
 
 
-@on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic"))
+@on_brokers("rabbitmq:quorum", *extended("rabbitmq:classic"))
 class TestRabbitMQLoop(ServiceLoopScenarios):
     @pytest.fixture
     def loop(self, server, monkeypatch):
@@ -42,7 +42,7 @@ class TestRabbitMQLoop(ServiceLoopScenarios):
         return loop
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("rabbitmq")
 def test_rabbitmq_loop_on_queues_that_the_client_declares(server, monkeypatch):
     loop = RabbitMQLoop(f"{server.url}?jms.declare=true", monkeypatch)
@@ -53,7 +53,7 @@ def test_rabbitmq_loop_on_queues_that_the_client_declares(server, monkeypatch):
     assert loop.dead == [1]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis")
 @pytest.mark.parametrize("loop_class", [TutorialLoop, ProductionLoop, ExampleLoop])
 def test_large_invalid_order_is_dead_lettered_although_artemis_does_not_count_it(server, loop_class, monkeypatch):
@@ -67,7 +67,7 @@ def test_large_invalid_order_is_dead_lettered_although_artemis_does_not_count_it
     assert loop.dead == [large]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis", "classic-defaults")
 def test_max_redeliveries_moves_a_rejected_message_to_the_dlq(server, connection, queue):
     connection.create_session().create_producer(queue).send("bad", properties={"run": queue.name})
@@ -84,7 +84,7 @@ def test_max_redeliveries_moves_a_rejected_message_to_the_dlq(server, connection
     assert letters.receive(timeout=TIMEOUT).body == "bad"
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis", "classic-defaults", *RABBITMQ)
 def test_none_mode_without_prefetch_takes_one_message(server, queue):
     bodies = [str(number) for number in range(20)]
@@ -95,7 +95,7 @@ def test_none_mode_without_prefetch_takes_one_message(server, queue):
     assert drain_queue(server.url, queue, 19) == bodies[1:]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("rabbitmq:classic")
 @pytest.mark.parametrize("is_streamed", [False, True], ids=["ack-type", "streamed"])
 def test_count_on_a_classic_queue_passes_two_only_if_the_queue_counts(server, queue, is_streamed):

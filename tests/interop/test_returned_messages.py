@@ -185,7 +185,7 @@ def list_cases():
                 if kind == "stream" and "concurrent" in way:
                     continue
                 is_quick = kind == "last-value-key" and way not in WITH_OUTCOMES
-                yield pytest.param(broker, kind, way, marks=() if is_quick else pytest.mark.slow)
+                yield pytest.param(broker, kind, way, marks=() if is_quick else pytest.mark.extended)
 
 
 def send_values(connection, queue, is_grouped=False):

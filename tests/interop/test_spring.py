@@ -13,7 +13,7 @@ from tests.interop.brokers import Artemis
 from tests.interop.support import PEERS, TIMEOUT, drain_queue, wait_until
 from tests.support.cli.subscriptions import unique
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("artemis")]
+pytestmark = [pytest.mark.extended, pytest.mark.xdist_group("artemis")]
 AMOUNT = Decimal("12345678901234567.89")
 either_first = pytest.mark.parametrize("first", ["python", "java"])
 

@@ -10,7 +10,7 @@ from tests.interop.support import drain, drain_queue, fill, on_brokers
 from tests.support.docs.pages import ROOT
 from tests.support.supervision import HEADER, ONE, QUICK, posix_only, run_worker_command
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 TASKS = """
 @worker.listener({source!r}, dead_letter={dead!r}, concurrency={concurrency}, time_limit=0.5)

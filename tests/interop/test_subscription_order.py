@@ -112,13 +112,16 @@ def check_order(url, path, api, backlog):
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize(
     ("api", "backlog"),
-    [("sync", 200), *(pytest.param(*each, marks=pytest.mark.slow) for each in [("aio", 200), ("sync", 6), ("aio", 6)])],
+    [
+        ("sync", 200),
+        *(pytest.param(*each, marks=pytest.mark.extended) for each in [("aio", 200), ("sync", 6), ("aio", 6)]),
+    ],
 )
 def test_order_on_rabbitmq(server, tmp_path, api, backlog):
     check_order(server.url, tmp_path / "calls", api, backlog)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_order_on_the_emulation(tmp_path):
     with jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
         check_order(broker.listen().url, tmp_path / "calls", "aio", backlog=6)

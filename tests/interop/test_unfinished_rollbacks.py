@@ -18,7 +18,7 @@ import pytest
 import jmsish
 from jmsish.testing import RouterNetwork
 from tests.interop.brokers.dispatch import Dispatch
-from tests.interop.support import TIMEOUT, drain_queue, fill, slow, wait_until
+from tests.interop.support import TIMEOUT, drain_queue, extended, fill, wait_until
 from tests.support.relay import UP, Relay
 
 ROUNDS = int(os.environ.get("JMSISH_ORDER_ROLLBACKS", "4"))
@@ -26,7 +26,7 @@ ROUNDS = int(os.environ.get("JMSISH_ORDER_ROLLBACKS", "4"))
 MESSAGES = 4
 
 pytestmark = [pytest.mark.timeout(600 + 10 * ROUNDS), pytest.mark.xdist_group("artemis")]
-sizes = pytest.mark.parametrize("size", [10, *slow(200_000, 2_500_000)])
+sizes = pytest.mark.parametrize("size", [10, *extended(200_000, 2_500_000)])
 
 
 class Stall(Relay):
@@ -71,7 +71,7 @@ class Route:
     options: dict
 
 
-@pytest.fixture(scope="module", params=["artemis", *slow("classic", "bundled-router", "dispatch")])
+@pytest.fixture(scope="module", params=["artemis", *extended("classic", "bundled-router", "dispatch")])
 def route(request, get_server, tmp_path_factory):
     """The way to a broker's queues whose names begin with `plain`. Both routers have a link route to Artemis."""
     server = get_server("classic" if request.param == "classic" else "artemis")
@@ -86,7 +86,7 @@ def route(request, get_server, tmp_path_factory):
         yield Route(server.url, server.port, {})
 
 
-@pytest.fixture(params=["native", *slow("proton")])
+@pytest.fixture(params=["native", *extended("proton")])
 def service(request, route):
     if request.param == "proton":
         pytest.importorskip("proton", reason="needs the proton extra")
@@ -212,13 +212,13 @@ class FailingStream(io.BytesIO):
 
 
 @sizes
-@pytest.mark.parametrize("ending", ["interrupted", "interrupted_commit", "timed_out", "refused", *slow("awaited")])
+@pytest.mark.parametrize("ending", ["interrupted", "interrupted_commit", "timed_out", "refused", *extended("awaited")])
 def test_rollback_keeps_the_order_and_discards_the_send(service, ending, size):
     assert service.list_reordered(getattr(Service, ending), size) == []
     assert drain_queue(service.route.broker_url, service.invoices) == []
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("size", [500_000])
 @pytest.mark.parametrize("ending", ["streamed", "failed_stream", "closed", "interrupted_close"])
 def test_stream_and_close_discard_the_send(service, ending, size):

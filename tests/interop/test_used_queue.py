@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.interop.support import on_brokers, slow
+from tests.interop.support import extended, on_brokers
 from tests.support.scenarios.used_queue_scenarios import UsedQueueScenarios
 
 
@@ -16,6 +16,6 @@ def name(queue):
     return queue.name
 
 
-@on_brokers("artemis", "rabbitmq:quorum", *slow("classic", "classic-defaults", "broker-j", "rabbitmq:classic"))
+@on_brokers("artemis", "rabbitmq:quorum", *extended("classic", "classic-defaults", "broker-j", "rabbitmq:classic"))
 class TestUsedQueue(UsedQueueScenarios):
     pass

@@ -7,7 +7,7 @@ import pytest
 
 from jmsish import DeliveryMode
 from tests.interop import fetch
-from tests.interop.support import ROOT, on_brokers, slow
+from tests.interop.support import ROOT, extended, on_brokers
 from tests.interop.value_table import carry
 
 OTHER_RECEIVERS = "jmsish>(proton|qpid-jms)"
@@ -62,7 +62,7 @@ def list_rows():
         for route in SPECIAL_ROUTES.get(broker, ROUTES):
             for mode in DeliveryMode:
                 is_in_ci = (broker, route) in IN_CI and mode is DeliveryMode.PERSISTENT
-                marks = () if is_in_ci else pytest.mark.slow
+                marks = () if is_in_ci else pytest.mark.extended
                 yield pytest.param(broker, route, mode, marks=marks, id=f"{broker}-{route}-{mode.name.lower()}")
 
 
@@ -89,7 +89,7 @@ def test_values_arrive_equal(server, route, mode):
     check_route(server, route, mode)
 
 
-@on_brokers(*slow("artemis", *CLASSIC, "broker-j", "rabbitmq:quorum"))
+@on_brokers(*extended("artemis", *CLASSIC, "broker-j", "rabbitmq:quorum"))
 def test_values_come_back_from_the_store(server):
     check_route(server, "jmsish>jmsish", DeliveryMode.PERSISTENT, restarts=True)
 

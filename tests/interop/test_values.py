@@ -6,9 +6,9 @@ import pytest
 
 import jmsish
 from jmsish.types import Symbol, Timestamp, UInt, ULong
-from tests.interop.support import TIMEOUT, drain_queue, on_brokers, slow
+from tests.interop.support import TIMEOUT, drain_queue, extended, on_brokers
 
-BROKERS = ("artemis", *slow("classic-defaults", "broker-j", "rabbitmq:quorum"))
+BROKERS = ("artemis", *extended("classic-defaults", "broker-j", "rabbitmq:quorum"))
 DAY = 24 * 3600
 
 

@@ -27,7 +27,7 @@ from tests.support.supervision import (
 
 __all__ = ["jms", "start"]  # fixtures
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture

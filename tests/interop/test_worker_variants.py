@@ -10,7 +10,7 @@ from tests.support.supervision import ONE, jms, send, start
 
 __all__ = ["jms", "start"]  # fixtures
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture

@@ -9,7 +9,6 @@ import pytest
 import jmsish
 
 
-@pytest.mark.slow
 def test_every_library_logger_escapes_controls(caplog):
     sources = "".join(path.read_text("utf-8") for path in Path(jmsish.__file__).parent.rglob("*.py"))
     names = set(re.findall(r'getLogger\("(jmsish\.[\w.]+)"\)', sources))

@@ -15,7 +15,6 @@ def test_all_names_exist_and_are_unique() -> None:
     assert len(set(jmsish.__all__)) == len(jmsish.__all__)
 
 
-@pytest.mark.slow
 def test_aio_and_testing_are_imported_lazily() -> None:
     program = (
         "import sys, jmsish; assert 'jmsish.aio' not in sys.modules and 'asyncio' not in sys.modules, 'a light import';"
@@ -24,7 +23,6 @@ def test_aio_and_testing_are_imported_lazily() -> None:
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-@pytest.mark.slow
 def test_broker_is_imported_lazily() -> None:
     program = (
         "import sys, jmsish.aio; assert 'EmbeddedBroker' in dir(jmsish) and 'jmsish.broker' not in sys.modules;"

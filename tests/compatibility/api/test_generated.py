@@ -2,13 +2,10 @@ import re
 import subprocess
 import sys
 
-import pytest
-
 from tests.support.docs.pages import ROOT, read
 from tests.support.generate_sync import PACKAGE, TARGETS
 
 
-@pytest.mark.slow
 def test_generated_modules_are_current():
     command = [sys.executable, "-m", "tests.support.generate_sync", "--check"]
     subprocess.run(command, cwd=ROOT, check=True)

@@ -79,7 +79,6 @@ def index_number(order):
     return order.json()["id"]["id"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("handler", "list_size", "has_hint"),
     [
@@ -100,7 +99,7 @@ def test_indexing_an_unannotated_parameter_names_the_annotation(handler, list_si
     assert ("annotate the parameter as dict" in caplog.text) == has_hint
 
 
-@pytest.mark.parametrize("is_traced", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("is_traced", [False, True])
 def test_destination_before_the_message_names_the_keyword(is_traced):
     tracing = False
     if is_traced:

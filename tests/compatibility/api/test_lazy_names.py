@@ -18,7 +18,6 @@ CLIENT_PACKAGES = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", EXPORTING)
 def test_dir_and_star_import_have_every_export(name):
     run_program(f"""
@@ -29,7 +28,6 @@ def test_dir_and_star_import_have_every_export(name):
     """)
 
 
-@pytest.mark.slow
 def test_every_name_in_dir_exists_without_extras():
     run_program(f"""
         import inspect, sys
@@ -41,7 +39,6 @@ def test_every_name_in_dir_exists_without_extras():
     """)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [
@@ -54,7 +51,6 @@ def test_submodule_is_an_attribute_of_the_top_package(path):
     run_program(f"import jmsish; assert jmsish.{path}")
 
 
-@pytest.mark.slow
 def test_probing_for_other_names_loads_nothing():
     run_program("""
         import sys, jmsish
@@ -65,7 +61,6 @@ def test_probing_for_other_names_loads_nothing():
     """)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["connect", "Worker", "EmbeddedBroker", "aio.JMSTemplate", "app.Listeners"])
 def test_name_can_be_patched_before_its_first_use(name):
     run_program(f"""
@@ -77,7 +72,6 @@ def test_name_can_be_patched_before_its_first_use(name):
     """)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["sync.connect", "sync.Connection", "sync.worker.Worker"])
 def test_first_use_does_not_keep_a_patch_of_the_source(source):
     name = source.rpartition(".")[2]
@@ -90,7 +84,6 @@ def test_first_use_does_not_keep_a_patch_of_the_source(source):
     """)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("record", PICKLES, ids=lambda path: path.stem)
 def test_stored_pickles_load_before_anything_else(record):
     run_program(f"""
@@ -100,7 +93,6 @@ def test_stored_pickles_load_before_anything_else(record):
     """)
 
 
-@pytest.mark.slow
 def test_bundlers_find_the_lazy_modules(tmp_path):
     """PyInstaller and cx_Freeze follow the import statements in the bytecode, as modulefinder does."""
     script = tmp_path / "application.py"

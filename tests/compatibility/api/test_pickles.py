@@ -52,7 +52,6 @@ def test_read_position_and_read_only_state_survive(record):
         message.properties["a"] = 1
 
 
-@pytest.mark.slow
 def test_loading_needs_no_prior_import(record):
     program = "import pickle, sys; print(pickle.load(sys.stdin.buffer).body.hex())"
     output = subprocess.check_output([sys.executable, "-c", program], input=record["received BytesMessage"][0])

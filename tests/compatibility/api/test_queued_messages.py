@@ -17,8 +17,6 @@ from jmsish.cli.main import main
 from tests.support.app import run_until, take, wait_for
 from tests.support.jms.foreign import ForeignClient
 
-pytestmark = pytest.mark.slow
-
 FIXTURE = Path(__file__).with_name("queued-1.0.2.json")
 FIRST_ID = "ID:order-17"
 SUBSCRIPTION = {"subscription": "mail", "shared": True, "durable": True}

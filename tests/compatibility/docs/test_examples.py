@@ -24,14 +24,12 @@ def test_every_example_is_listed():
     assert [name for name in NAMES if name not in read("examples/README.md")] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_example_in_memory(script):
     result = run_python("-W", "error", EXAMPLES / script)
     assert result.stdout and not result.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_example_over_tcp(script):
     with jmsish.EmbeddedBroker(profile="rabbitmq" if script == "events.py" else None) as broker:
@@ -39,7 +37,6 @@ def test_example_over_tcp(script):
     assert result.stdout and not result.stderr
 
 
-@pytest.mark.slow
 def test_pytest_examples():
     result = run_python(*PLAIN_PYTEST, "examples/test_with_fixtures.py", "examples/test_with_harness.py", cwd=ROOT)
     assert "10 passed" in result.stdout
@@ -50,7 +47,6 @@ def test_proton_examples():
     assert "3 passed" in run_python(*PLAIN_PYTEST, *PROTON_TESTS, cwd=ROOT).stdout
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "arguments", "status"),
     [
@@ -72,7 +68,6 @@ def test_example_without_its_extra_says_what_to_install(package, arguments, stat
     assert result.returncode == status
 
 
-@pytest.mark.slow
 def test_readme_command_runs_the_demo_on_proton():
     pytest.importorskip("proton", reason="needs the proton extra")
     [command] = re.findall(r"<!-- command: proton -->\n```bash\n(.+)\n```", read("README.md"))
@@ -81,7 +76,6 @@ def test_readme_command_runs_the_demo_on_proton():
     assert "proton" in run_python(*arguments.split()).stdout
 
 
-@pytest.mark.slow
 def test_variable_selects_proton_for_client_and_broker(monkeypatch):
     pytest.importorskip("proton", reason="needs the proton extra")
     monkeypatch.setenv("JMSISH_ENGINE", "proton")
@@ -90,6 +84,5 @@ def test_variable_selects_proton_for_client_and_broker(monkeypatch):
     assert lines[:2] == ["broker engine: proton", "client engine: proton"]
 
 
-@pytest.mark.slow
 def test_default_outcome_counts_the_delivery_on_the_bundled_broker():
     assert "returned m2, for delivery 2" in run_python(EXAMPLES / "settlement.py").stdout

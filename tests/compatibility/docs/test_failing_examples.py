@@ -19,7 +19,6 @@ from tests.support.docs.failures import FAULTS, InjectedError, cause, fail_after
 from tests.support.docs.pages import ROOT, run_python
 from tests.support.relay import Relay
 
-pytestmark = pytest.mark.slow
 each_fault = pytest.mark.parametrize("fault", FAULTS)
 
 ENDINGS = (InjectedError, jmsish.ConnectionLostError, jmsish.TransactionRolledBackError, jmsish.TransactionInDoubtError)

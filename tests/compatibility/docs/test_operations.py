@@ -54,7 +54,6 @@ def test_dead_letter_commands_work_as_documented(broker, worker, capsys):
     assert [order.json()["id"] for order in broker.queue("orders").messages()] == [8]
 
 
-@pytest.mark.slow
 class TestManual(ManualScenarios):
     @pytest.fixture
     def url(self, broker):
@@ -65,7 +64,6 @@ class TestManual(ManualScenarios):
         return lambda: broker.declare_queue(unique("queue")).name
 
 
-@pytest.mark.slow
 def test_bad_messages_of_a_read_only_feed_are_skipped_logged_and_counted(monkeypatch, capsys, caplog):
     prometheus = pytest.importorskip("prometheus_client")
     registry = prometheus.CollectorRegistry()
@@ -99,7 +97,6 @@ def test_bad_messages_of_a_read_only_feed_are_skipped_logged_and_counted(monkeyp
     assert bodies == [r"'not\nJSON'", r"b'\xff'", "'[]'", "'{}'"]
 
 
-@pytest.mark.slow
 def test_worker_and_template_outlast_the_failover_attempts(caplog):
     with jmsish.EmbeddedBroker() as broker:
         url = f"failover:({broker.url})?failover.maxReconnectAttempts=1"

@@ -33,7 +33,6 @@ def jmsish_commands(page):
     return [shlex.split(line, comments=True) for line in lines]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("page", [page for page in pages_with("python") if page not in RUN_ELSEWHERE])
 def test_python_blocks_run(page, tmp_path):
     source = "\n".join(code_blocks(page, "python"))
@@ -47,7 +46,6 @@ def test_python_blocks_run(page, tmp_path):
         assert result.stdout == "".join(outputs)
 
 
-@pytest.mark.slow
 def test_python_blocks_run_against_the_secured_bundled_broker(tmp_path):
     page = "docs/bundled-broker/security.md"
     for arguments in jmsish_commands(page):
@@ -59,7 +57,6 @@ def test_python_blocks_run_against_the_secured_bundled_broker(tmp_path):
         assert not run_python("-W", "error", "-c", source, cwd=tmp_path).stderr
 
 
-@pytest.mark.slow
 def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
     """Follow the tutorial, and compare what it shows with what its commands and its worker print."""
     billing, _ = code_blocks(TUTORIAL, "python")
@@ -90,7 +87,6 @@ def test_worker_tutorial(tmp_path, monkeypatch, capsys, caplog):
     assert logged[: len(shown)] == shown
 
 
-@pytest.mark.slow
 def test_worker_tutorial_waits_out_an_outage_and_still_dead_letters_a_bad_order(tmp_path, monkeypatch):
     billing, pausing_listener = code_blocks(TUTORIAL, "python")
     monkeypatch.chdir(tmp_path)
@@ -108,7 +104,6 @@ def test_worker_tutorial_waits_out_an_outage_and_still_dead_letters_a_bad_order(
         assert [order.json()["id"] for order in harness.sent("orders.dead")] == [10]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("page", [page for page in PAGES if jmsish_commands(page)])
 def test_commands_parse(page):
     for arguments in jmsish_commands(page):

@@ -164,7 +164,6 @@ def shop(tmp_path, broker):
     return Shop(tmp_path, broker)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("framework", "api"), [("django", "jmsish"), ("fastapi", "jmsish.aio")])
 def test_tenant_of_a_request_reaches_the_last_worker_its_log_and_a_replay(shop, framework, api):
     pytest.importorskip(f"opentelemetry.instrumentation.{framework}")
@@ -182,7 +181,6 @@ def test_tenant_of_a_request_reaches_the_last_worker_its_log_and_a_replay(shop, 
         assert re.search(re.escape(f"[{tenant!r}]") + f" moved message .* KeyError: {number}", shop.log)
 
 
-@pytest.mark.slow
 def test_sentry_gets_one_event_for_each_final_failure(shop, api="jmsish"):
     pytest.importorskip("sentry_sdk")
     shop.write(SENTRY_TRANSPORT, SENTRY, FAILURES, api=api)
@@ -194,7 +192,6 @@ def test_sentry_gets_one_event_for_each_final_failure(shop, api="jmsish"):
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(WINDOWS, reason="Windows has no cron")
 def test_periodic_job_runs_once_for_each_day(shop, broker):
     *_, command = code_blocks(PAGE, "text")[0].splitlines()[-1].split(maxsplit=5)
@@ -210,7 +207,6 @@ def test_periodic_job_runs_once_for_each_day(shop, broker):
     assert "skipping message ID:report-2030-01-01" in shop.log
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(WINDOWS, reason="ending watchfiles would leave its child running")
 def test_watchfiles_stops_the_worker_and_runs_the_new_code(shop, broker):
     pytest.importorskip("watchfiles")
@@ -226,7 +222,6 @@ def test_watchfiles_stops_the_worker_and_runs_the_new_code(shop, broker):
     assert "Traceback" not in shop.log
 
 
-@pytest.mark.slow
 def test_async_factory_opens_and_closes_the_database_once(shop, broker, options=" --processes 1"):
     command, *expected = code_blocks(PAGE, "console")[1].removeprefix("$ ").splitlines()
     (shop.directory / "shipping.py").write_text(LIFESPAN, encoding="utf-8")
@@ -237,7 +232,6 @@ def test_async_factory_opens_and_closes_the_database_once(shop, broker, options=
     assert "Traceback" not in shop.log
 
 
-@pytest.mark.slow
 def test_observer_retires_a_process_without_an_error_or_a_repeat(shop, broker, api="jmsish"):
     retire = RETIRE.replace("1000", "3")
     if api == "jmsish.aio":
@@ -257,7 +251,6 @@ def test_observer_retires_a_process_without_an_error_or_a_repeat(shop, broker, a
     assert "exited with status 0; replacing it\n" in shop.log
 
 
-@pytest.mark.slow
 def test_listener_with_its_own_worker_pauses_and_resumes_alone(shop, broker):
     exports = broker.declare_queue("exports")
     shop.write(CONTROL, PAUSE)

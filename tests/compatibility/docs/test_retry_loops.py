@@ -19,8 +19,6 @@ from tests.support.scenarios.retry_loop_scenarios import (
     wait_for_exit,
 )
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def broker(loop_class):

@@ -8,7 +8,6 @@ from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.liveness import FAULTS, Liveness
 from tests.support.app import blocking_api
 
-pytestmark = pytest.mark.slow
 QUEUES = ("in", "out", "dead")
 
 

@@ -338,9 +338,9 @@ def test_exit_counts_only_against_its_own_message(backlog, setup, fault, guilty)
     ("name", "fault", "step"),
     [
         ("batch", send_unroutable, 2),
-        pytest.param("confirmed batch", send_too_many, 11, marks=pytest.mark.slow),
-        pytest.param("shared commit", send_unroutable, 2, marks=pytest.mark.slow),
-        pytest.param("acknowledged batch", send_unroutable, 3, marks=pytest.mark.slow),
+        ("confirmed batch", send_too_many, 11),
+        ("shared commit", send_unroutable, 2),
+        ("acknowledged batch", send_unroutable, 3),
     ],
 )
 def test_connection_that_is_lost_in_any_wait_for_the_broker_blames_no_other_message(name, fault, step):

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.generated.fuzz.client import fuzz_client
 
 
-@pytest.mark.slow
 def test_client_raises_only_jms_errors() -> None:
     ended = fuzz_client(150)
     assert ended["done"] > 500 and len(ended) > 3, "expected both successes and a variety of errors"

@@ -12,7 +12,6 @@ from tests.generated.fuzz.transcript import format_steps, load, minimise, read
 CORPUS = Path(__file__).parent / "corpus" / "conversations"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3), ids=["oversize ends the link", "no limit", "oversize ends the connection"])
 def test_broker_survives_mutated_conversations(seed: int) -> None:
     report = Campaign(seed).run(300)
@@ -20,7 +19,6 @@ def test_broker_survives_mutated_conversations(seed: int) -> None:
     assert report.conversations >= 300 and len(report.ended) > 4, "expected a variety of error conditions"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", sorted(CORPUS.glob("*.txt")), ids=lambda path: path.stem)
 def test_regression_corpus_passes(path: Path) -> None:
     assert [replay_steps(load(path), variant) for variant in range(3)] == [None] * 3

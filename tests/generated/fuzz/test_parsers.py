@@ -11,7 +11,6 @@ INPUT_COUNTS = {"websocket": 300, "url": 300, "management": 300}
 """Input counts for slow targets. The default is 1000."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", TARGETS)
 def test_parser_survives_corrupted_input(name: str) -> None:
     if name == "websocket":

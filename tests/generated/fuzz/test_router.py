@@ -7,7 +7,6 @@ import pytest
 from tests.generated.fuzz.router import campaign
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_mutated_conversations_are_contained(seed: int) -> None:
     campaign(seed, 120)

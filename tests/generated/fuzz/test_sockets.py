@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.generated.fuzz.sockets import campaign
 
 
-@pytest.mark.slow
 def test_broker_survives_mutated_conversations_over_tcp() -> None:
     assert campaign(60) == []

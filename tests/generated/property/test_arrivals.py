@@ -126,7 +126,6 @@ async def run_schedule(transport: str, mode: str, prefetch: int, schedule: list[
         broker.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 @settings(max_examples=slow_examples(75))
 @given(st.sampled_from(list(MODES)), st.sampled_from([0, 1, 2, 100]), st.lists(steps, min_size=5, max_size=30))
@@ -136,7 +135,6 @@ def test_asyncio_receives_each_message_once_in_order(
     asyncio.run(run_schedule(transport, mode, prefetch, schedule))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 @settings(max_examples=slow_examples(75))
 @given(

@@ -274,7 +274,7 @@ class Dispatch(RuleBasedStateMachine):
                 assert self._next_for(consumer) is None, f"{self._next_for(consumer)} was not delivered to {consumer}"
 
 
-TestDispatch = pytest.mark.slow(Dispatch.TestCase)
+TestDispatch = Dispatch.TestCase
 TestDispatch.settings = settings(settings.default, stateful_step_count=40)
 # Can take minutes on a busy machine or with JMSISH_HYPOTHESIS=explore.
 pytestmark = pytest.mark.timeout(900)

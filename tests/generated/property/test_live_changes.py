@@ -387,7 +387,7 @@ class Model:
 
 
 def list_seeds(in_ci, total):
-    return [pytest.param(seed, marks=() if seed < in_ci else pytest.mark.repetition) for seed in range(total)]
+    return [pytest.param(seed, marks=() if seed < in_ci else pytest.mark.extended) for seed in range(total)]
 
 
 @pytest.fixture(autouse=True)
@@ -396,13 +396,11 @@ def short_scans(monkeypatch):
     monkeypatch.setattr("jmsish.broker.server.broker.SCAN_BUDGET", 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", list_seeds(50, 300))
 def test_changes_lose_and_stall_nothing(seed):
     Model(World(), seed).run()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", list_seeds(10, 100))
 def test_changes_lose_and_stall_nothing_with_a_store(seed, tmp_path):
     world = StoredWorld(tmp_path, paged=seed % 2)

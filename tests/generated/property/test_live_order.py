@@ -152,7 +152,6 @@ class TurnsProgram(Program):
         self.consumers.insert(0, self.consumers.pop())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SEEDS, 50))
 @pytest.mark.parametrize("kind", [Program, TurnsProgram])
 def test_messages_are_received_in_order_and_only_failures_are_counted(kind, first):

@@ -356,7 +356,7 @@ class Redelivery(RuleBasedStateMachine):
         assert not list(self.broker.transactions())
 
 
-TestRedelivery = pytest.mark.slow(Redelivery.TestCase)
+TestRedelivery = Redelivery.TestCase
 TestRedelivery.settings = settings(settings.default, stateful_step_count=40, max_examples=slow_examples(100))
 # Can take minutes on a busy machine or with JMSISH_HYPOTHESIS=explore.
 pytestmark = pytest.mark.timeout(900)

@@ -349,7 +349,7 @@ class Subscribing(RuleBasedStateMachine):
             self.broker.stop()
 
 
-TestSubscribing = pytest.mark.slow(Subscribing.TestCase)
+TestSubscribing = Subscribing.TestCase
 TestSubscribing.settings = settings(settings.default, stateful_step_count=30)
 # Can take minutes on a busy machine or with JMSISH_HYPOTHESIS=explore.
 pytestmark = pytest.mark.timeout(900)

@@ -511,7 +511,7 @@ class Transactions(RuleBasedStateMachine):
             assert reader.receiver(queue).drain() == expected
 
 
-TestTransactions = pytest.mark.slow(Transactions.TestCase)
+TestTransactions = Transactions.TestCase
 TestTransactions.settings = settings(
     settings.default,
     stateful_step_count=50,

@@ -19,33 +19,28 @@ def check_sample(site, name, every):
     assert not problems, "\n".join(problems)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_simulated_faults(name):
     check_sample(Site("batched"), name, every=60)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_simulated_faults_on_emulations(name):
     for broker in EMULATED:
         check_sample(Site("split", broker), name, every=120)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(ONLY_RABBITMQ))
 def test_simulated_faults_during_the_copy_of_a_dead_letter(name):
     check_sample(Site("split", SCRIPTED), name, every=20)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["threads", "asyncio"])
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_faults_on_sockets(name, mode):
     check_sample(Site(mode), name, every=60)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "broker", "plan"),
     [
@@ -76,7 +71,6 @@ def check_endings(site, name, endings, every=1):
 needs_signals = pytest.mark.skipif(not hasattr(signal, "pthread_kill"), reason="needs POSIX signals")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", EARLY_PROGRAMS)
 def test_simulated_early_ends(name):
     pytest.importorskip("anyio")
@@ -84,14 +78,12 @@ def test_simulated_early_ends(name):
         check_endings(site, name, site.endings, every=20)
 
 
-@pytest.mark.slow
 @needs_signals
 @pytest.mark.parametrize("name", EARLY_PROGRAMS)
 def test_early_ends_by_signals(name):
     check_endings(Site("threads"), name, ("ctrl-c", "twice", "alarm"), every=10)
 
 
-@pytest.mark.slow
 @needs_signals
 @pytest.mark.parametrize(
     ("name", "mode", "broker", "ending"),
@@ -113,7 +105,6 @@ def test_early_ends_of_drains_and_discharges(name, mode, broker, ending):
     check_endings(Site(mode, broker), name, [ending])
 
 
-@pytest.mark.slow
 def test_early_ends_by_gevent():
     pytest.importorskip("gevent")
     arguments = "--endings gevent --modes threads --brokers bundled --only failed_block_transacted".split()

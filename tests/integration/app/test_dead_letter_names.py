@@ -20,7 +20,6 @@ def dead_letter_one(app, broker, source, **options):
     run_until(worker, dead_lettered=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "source", "expected"),
     [

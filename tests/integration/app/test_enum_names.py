@@ -8,8 +8,6 @@ from jmsish.contrib.inbox import inbox_key
 from tests.support.app import TIMEOUT, run_until
 from tests.support.scenarios.enum_scenarios import EnumScenarios, create_member
 
-pytestmark = pytest.mark.slow
-
 
 class TestEnums(EnumScenarios):
     pass

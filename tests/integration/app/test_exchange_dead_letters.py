@@ -41,7 +41,6 @@ def test_letter_reaches_one_queue_once(broker, exchange, kind):
     assert broker.exchange(exchange).dropped == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "key"), [("topic", "eu"), ("topic", "#"), ("direct", "eu"), ("fanout", "")])
 @pytest.mark.parametrize("qualifier", ["", "shop::", "shop/Subscriptions/"])
 def test_letter_from_a_queue_that_is_named_like_a_key_reaches_one_queue_once(broker, kind, key, qualifier):

@@ -100,7 +100,6 @@ def engine(tmp_path):
     engine.dispose()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("mode", "fault_name", "storage", "grouping", "broker"), list_cases())
 def test_every_mode_has_the_same_outcome_in_time(engine, mode, fault_name, storage, grouping, broker):
     fault = FAULTS[fault_name]

@@ -45,7 +45,6 @@ def bodies(broker):
         return [message.body for message in connection.create_session().create_browser("q")]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(signal, "SIGSTOP"), reason="needs job control")
 @pytest.mark.parametrize(("form", "kind"), [("{}", "send"), ("failover:({})", "transaction")])
 def test_the_first_send_after_a_suspension_succeeds(broker, relay, form, kind):

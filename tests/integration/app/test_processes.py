@@ -85,7 +85,6 @@ def handle(body: str, context):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("module", ["jmsish", "jmsish.aio"])
 def test_sigterm_finishes_current_message(spawn, broker, tmp_path, module):
     (tmp_path / "tasks.py").write_text(SIGNALLED_WORKER.format(module, TERMINATE.name))
@@ -113,7 +112,6 @@ def handle(message):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("module", ["jmsish", "jmsish.aio"])
 def test_second_interrupt_does_not_wait_for_handler(spawn, broker, tmp_path, module):
     (tmp_path / "tasks.py").write_text(INTERRUPTED_WORKER.format(module))
@@ -145,7 +143,6 @@ orders.run()
 """
 
 
-@pytest.mark.slow
 def test_worker_in_another_thread_answers_until_the_main_one_has_finished(spawn, broker, tmp_path):
     (tmp_path / "shop.py").write_text(ORDERED_SHUTDOWN.format(TERMINATE.name))
     with jmsish.JMSTemplate(broker.url) as jms:
@@ -179,7 +176,6 @@ def create_worker():
 """
 
 
-@pytest.mark.slow
 @needs_fork
 @pytest.mark.parametrize("module", ["jmsish", "jmsish.aio"])
 def test_worker_from_a_factory_can_terminate_its_forked_child(spawn, broker, tmp_path, module):
@@ -209,7 +205,6 @@ def test_import_error_is_located(source, tmp_path, capsys, monkeypatch):
     assert "hunter2" not in output
 
 
-@pytest.mark.slow
 def test_code_in_guides(spawn, tmp_path):
     """Run each block that is not an exact copy of an example."""
     examples = {(ROOT / "examples" / "applications" / f"{name}.py").read_text("utf-8") for name in GUIDE_EXAMPLES}

@@ -10,7 +10,6 @@ from tests.support.scenarios.publishing_scenarios import PublishingScenarios, by
 ADDRESS = "/exchanges/amq.direct/New York/ü"
 
 
-@pytest.mark.slow
 class TestEmulation(PublishingScenarios):
     @pytest.fixture
     def url(self):

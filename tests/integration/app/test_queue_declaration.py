@@ -23,7 +23,6 @@ class Embedded(QueueFixtures):
         return broker.listen().url
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("product", PRODUCTS)
 class TestSettings(Embedded, SettingScenarios):
     def test_setting_of_the_brokers_own_declaration_is_shown(self, broker, other):
@@ -41,13 +40,11 @@ class TestSettings(Embedded, SettingScenarios):
                 assert broker.queue("orders").settings.exclusive_consumer
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("product", ["artemis"])
 class TestArtemisNames(Embedded, ArtemisNameScenarios):
     pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "key", "value"),
     [

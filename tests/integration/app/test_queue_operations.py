@@ -35,7 +35,6 @@ def names(broker):
     return [queue.name for queue in broker.queues()]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("product", PRODUCTS)
 class TestEmbedded(OperationScenarios, FailureScenarios, CommandScenarios, RecipeScenarios):
     @pytest.fixture
@@ -67,7 +66,6 @@ class TestEmbedded(OperationScenarios, FailureScenarios, CommandScenarios, Recip
         return restrict
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("product", PRODUCTS)
 def test_user_without_management_can_still_send(app, product):
     with jmsish.EmbeddedBroker(profile=product, config=config(may_manage=False)) as broker:
@@ -80,7 +78,6 @@ def test_user_without_management_can_still_send(app, product):
             assert (names(broker), broker.connections()[0].receivers) == (["orders"], 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("product", PRODUCTS)
 def test_changes_survive_a_restart(product, tmp_path):
     with jmsish.EmbeddedBroker(profile=product, store=tmp_path) as broker, jmsish.JMSTemplate(broker.url) as jms:
@@ -115,7 +112,6 @@ def test_other_brokers_answer_a_ping_and_get_no_link(settings, options):
         assert jms._resources().connection._connection._core._name_counter == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", EMULATIONS)
 def test_ping_does_not_disturb_sends(profile):
     async def ping_and_send(url):
@@ -131,7 +127,6 @@ def test_ping_does_not_disturb_sends(profile):
         assert (orders.depth, broker.policy.denials.connections_processed) == (2, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("queue", ["topic://news", jmsish.Topic("news"), None, "half \ud800"], ids=ascii)
 def test_only_a_queue_is_accepted(jms, broker, queue):
     with pytest.raises(jmsish.InvalidDestinationError):
@@ -196,7 +191,6 @@ def test_purge_that_times_out_has_an_unknown_outcome(app, broker):
     assert caught.value.outcome_unknown
 
 
-@pytest.mark.slow
 def test_timeout_can_exceed_the_request_timeout(app, broker):
     broker.declare_queue("orders")
     with (
@@ -277,7 +271,6 @@ def test_close_ends_the_task_that_is_connecting(broker, stage):
         asyncio.run(ping_and_close(trap))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["{}", "failover:({})"])
 def test_program_ends_quietly_while_its_template_is_still_connecting(form):
     program = """if True:
@@ -292,7 +285,6 @@ def test_program_ends_quietly_while_its_template_is_still_connecting(form):
     assert run_python("-c", program, form).stderr == ""
 
 
-@pytest.mark.slow
 def test_dropped_template_closes_the_connection_that_it_was_making(broker):
     with closing(Trap(broker.listen().url, cuts=False)) as trap:
         trap.is_open.clear()
@@ -306,7 +298,6 @@ def test_dropped_template_closes_the_connection_that_it_was_making(broker):
         wait_for(lambda: attempt.result is not None and attempt.result.is_closed)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("product", PRODUCTS)
 @pytest.mark.parametrize("fault", ["none", "duplicate"])
 def test_template_follows_the_harness(product, fault):

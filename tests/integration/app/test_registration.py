@@ -53,7 +53,6 @@ def is_refused(function, *arguments):
     return False
 
 
-@pytest.mark.slow
 def test_conflicts_are_those_that_a_check_of_all_listeners_finds():
     rng, verdicts = random.Random(1), set()
     for _ in range(60):

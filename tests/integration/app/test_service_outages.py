@@ -13,6 +13,5 @@ def site():
         yield site
 
 
-@pytest.mark.slow
 class TestBundledBroker(TransactedOutageScenarios):
     pass

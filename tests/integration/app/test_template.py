@@ -20,7 +20,6 @@ def test_concurrent_sends_share_one_connection(app, broker):
         jms.send("q", "closed")
 
 
-@pytest.mark.slow
 def test_transaction_is_all_or_nothing(jms, broker):
     with pytest.raises(KeyError), jms.transaction() as transaction:
         transaction.send("q", "undone")
@@ -52,7 +51,6 @@ def test_rejected_non_persistent_send_raises(jms, broker):
     assert take_bodies(broker.url, "q") == ["c"]
 
 
-@pytest.mark.slow
 def test_concurrent_requests_share_reply_queue(jms, worker):
     worker.listener("echo", concurrency=3)(lambda message: [message.json(), message.jms_reply_to.name])
     with worker, ThreadPoolExecutor(10) as pool:
@@ -71,7 +69,6 @@ def test_late_reply_is_discarded(jms, worker):
         assert jms.request("echo", "prompt").body == "prompt"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("url", ["{}", "failover:({})"])
 def test_outage_fails_calls_and_then_reconnects(app, broker, worker, url):
     worker.listener("echo")(lambda message: message.body)
@@ -90,7 +87,6 @@ def test_outage_fails_calls_and_then_reconnects(app, broker, worker, url):
     take(broker.url, "q", 0)
 
 
-@pytest.mark.slow
 def test_request_during_an_outage_gets_its_reply(app, broker, worker):
     worker.listener("echo")(lambda message: message.body)
     template = app.JMSTemplate(f"failover:({broker.url})", timeout=TIMEOUT, initial_reconnect_delay=0.5)
@@ -125,7 +121,6 @@ def test_unconfirmed_send_raises_and_is_not_repeated(app, broker):
         assert take_bodies(broker.url, "q") == ["a"]
 
 
-@pytest.mark.slow
 def test_cancellation_and_new_event_loop_leave_template_usable(broker):
     jms = jmsish.aio.JMSTemplate(broker.listen().url, max_sessions=1, timeout=TIMEOUT)
 

@@ -26,7 +26,6 @@ async def send_many(template, count=40):
     return await asyncio.gather(*(template.send("orders", "x") for _ in range(count)), return_exceptions=True)
 
 
-@pytest.mark.slow
 def test_failed_sends_are_freed(app):
     references = []
     with app.JMSTemplate("vm://absent") as template:
@@ -39,7 +38,6 @@ def test_failed_sends_are_freed(app):
         wait_for(lambda: count_alive(references) == 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"send_timeout": 2}, {"initial_reconnect_delay": 1}])
 @simulated
 async def test_calls_after_a_long_outage_share_one_attempt(options):
@@ -70,7 +68,6 @@ async def test_the_users_delays_still_apply(query, options):
         assert node.attempts == attempts
 
 
-@pytest.mark.slow
 @simulated
 async def test_extra_attempts_neither_use_up_the_limit_nor_extend_the_timeout():
     node = Node()
@@ -81,7 +78,6 @@ async def test_extra_attempts_neither_use_up_the_limit_nor_extend_the_timeout():
                 await asyncio.wait_for(template.send("orders", "x"), 11)
 
 
-@pytest.mark.slow
 @simulated
 async def test_calls_outlast_a_silent_node():
     silent = Node()
@@ -95,7 +91,6 @@ async def test_calls_outlast_a_silent_node():
         assert silent.attempts == node.attempts == 2
 
 
-@pytest.mark.slow
 @simulated
 async def test_deleted_queue_of_an_earlier_send_does_not_fail_the_reconnect():
     node = Node({"policy": {"auto_create": False}, "queues": {"orders": {}, "old": {}}})
@@ -153,7 +148,6 @@ def tls(broker, tmp_path):
     return f"amqps://localhost:{broker.listen(certificate=str(tmp_path / 'server.pem')).port}", tmp_path / "ca.pem"
 
 
-@pytest.mark.slow
 def test_unreadable_tls_file_is_a_configuration_error_only_at_first(app, broker, tls):
     url, ca = tls
     with app.JMSTemplate(url, tls_ca=str(ca), timeout=TIMEOUT) as template:
@@ -173,7 +167,6 @@ def test_unreadable_tls_file_is_a_configuration_error_only_at_first(app, broker,
     assert take_bodies(broker.url, "orders") == ["e"]
 
 
-@pytest.mark.slow
 def test_worker_outlasts_an_unreadable_tls_file(app, broker, jms, tls, caplog):
     url, ca = tls
     worker = app.Worker(url, tls_ca=str(ca))

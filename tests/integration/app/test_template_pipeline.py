@@ -18,7 +18,6 @@ def send_all(jms, **options):
             transaction.send("q", body)
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="the proxy reads /proc")
 @pytest.mark.parametrize("profile", [None, "artemis"])
 def test_ten_pipelined_sends_take_two_round_trips(app, profile):
@@ -34,7 +33,6 @@ def test_ten_pipelined_sends_take_two_round_trips(app, profile):
     assert counts == [2, 11]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", [None, "artemis", "activemq"])
 def test_a_refused_pipelined_send_fails_the_whole_commit(app, profile):
     with jmsish.EmbeddedBroker(profile=profile) as broker, app.JMSTemplate(broker.url, timeout=TIMEOUT) as jms:
@@ -79,7 +77,6 @@ def test_a_handler_can_refuse_a_request_without_a_dead_letter(jms, worker):
     assert (worker.health.failures, worker.health.dead_lettered) == (0, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("chosen", ["order-17", "ID:17", UUID(int=17), 17, b"17"], ids=repr)
 def test_a_reply_may_be_correlated_by_a_chosen_message_id(jms, worker, chosen):
     @worker.listener("prices")

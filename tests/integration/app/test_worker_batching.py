@@ -52,7 +52,6 @@ def count_round_trips(broker, profile, batch_size, count):
     return counted.round_trips
 
 
-@pytest.mark.slow
 @counts_round_trips
 @with_and_without_transactions
 def test_lone_message_takes_no_more_round_trips_in_a_batch(broker, profile):
@@ -60,7 +59,6 @@ def test_lone_message_takes_no_more_round_trips_in_a_batch(broker, profile):
     assert counts == 3 * [2 if profile == "artemis" else 1]
 
 
-@pytest.mark.slow
 @counts_round_trips
 @with_and_without_transactions
 def test_backlog_takes_few_round_trips(broker, profile):
@@ -118,7 +116,6 @@ def test_prefetch_stays_small_without_a_backlog(worker, jms):
         assert worker._supervisor.units[0]._batch.prefetch <= 2
 
 
-@pytest.mark.slow
 @with_and_without_transactions
 def test_client_forgets_committed_deliveries(app, broker, profile):
     worker = app.Worker(broker.url, profile=profile)

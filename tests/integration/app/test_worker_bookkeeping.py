@@ -121,7 +121,6 @@ def test_copies_keep_the_real_topic_of_a_pattern(worker, jms, broker):
     assert not [name for name in letter.properties if name.startswith("jmsish_retry_")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", [None, "rabbitmq"])
 def test_dead_letter_keeps_a_textual_cc_but_no_instruction(app, profile):
     with jmsish.EmbeddedBroker(profile=profile) as broker, jmsish.JMSTemplate(broker.url) as jms:

@@ -16,7 +16,6 @@ def worker(request, app, broker):
     return app.Worker(broker.url, profile=request.param)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.parametrize(
     ("error", "options", "expected"),

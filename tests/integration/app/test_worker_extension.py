@@ -110,7 +110,6 @@ def test_each_async_attempt_has_its_own_context_variables(async_worker, broker):
     assert seen == 4 * [(None, {})]
 
 
-@pytest.mark.slow
 def test_async_middleware_surrounds_async_and_plain_handlers(async_worker, broker):
     @async_worker.middleware
     async def identify(context, call_next):
@@ -192,7 +191,6 @@ def test_conflicting_listeners_are_refused(second, named):
         worker.include(listeners)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("destination", "options", "warns"),
     [("in", {}, True), ("in", {"selector": "n = 1"}, False), ("topic://t", {}, False), ("topic://a::b", {}, False)],

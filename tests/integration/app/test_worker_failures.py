@@ -171,7 +171,6 @@ def test_exit_from_a_handler_counts_as_a_delivery(jms, broker):
     assert [(each.body, each.delivery_count) for each in take(broker.url, "in", 2)] == [("a", 2), ("b", 1)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"concurrency": 3}, {"batch_size": 10}], ids=["concurrent", "batch"])
 def test_only_the_message_that_kills_the_process_is_dead_lettered(broker, options):
     with jmsish.JMSTemplate(broker.url) as jms:
@@ -343,7 +342,6 @@ def test_overdue_thread_is_reported_and_then_committed(worker, jms, broker, capl
 # Replies and sends
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("retry", ["hold", "requeue"])
 def test_final_failure_reaches_the_requester(worker, jms, retry):
     worker.listener("in", reply_errors=True, max_attempts=2, backoff=0, retry=retry)(fail)
@@ -409,7 +407,6 @@ def test_handler_that_never_ran_is_not_committed(worker, jms, broker, function):
 SMALL_MESSAGES = pytest.mark.parametrize("broker", [{"policy": {"max_message_size": 2000}}], indirect=True)
 
 
-@pytest.mark.slow
 @SMALL_MESSAGES
 def test_rejection_of_a_neighbours_send_is_not_blamed_on_a_good_message(app, jms, broker):
     broker.declare_queue("undelayed", delayed_delivery=False)

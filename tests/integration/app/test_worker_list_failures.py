@@ -85,7 +85,6 @@ class TestPauses:
         assert spell(service.returned) == "a bcdefgh"
         assert service.times == [*range(0, 101, 10), 100]
 
-    @pytest.mark.slow
     @pytest.mark.parametrize(("retry_after", "seconds"), [(None, 8), (2, 28)])
     def test_messages_ahead_of_one_that_pauses_do_not_expire(self, service, retry_after, seconds):
         *innocent, guilty = bodies = numbers(100)
@@ -182,7 +181,6 @@ def run_outage(is_reported, retry_after, max_pause):
 
 
 class TestFailInAnOutage:
-    @pytest.mark.slow
     @pytest.mark.parametrize("max_pause", [None, 10])
     @pytest.mark.parametrize("retry_after", [None, 4])
     def test_has_the_same_effect_as_raising(self, retry_after, max_pause):

@@ -45,7 +45,6 @@ class TestBundledBroker(ListScenarios):
     pass
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["artemis", "activemq", "rabbitmq", "broker-j", "qpidd", "servicebus", "solace"])
 def test_lists_are_full_on_every_emulation(app, profile):
     with open_site(profile=profile) as site:
@@ -225,7 +224,6 @@ def test_middleware_that_takes_lists_runs_once_for_each_call(site):
     assert seen == [[True, False]]
 
 
-@pytest.mark.slow
 def test_time_limit_covers_one_call(site):
     calls = []
 

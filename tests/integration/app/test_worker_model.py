@@ -97,7 +97,6 @@ class Scenario:
         return [int(message.body) for message in self.broker.queue(queue).messages()]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_message_meets_its_own_fate(broker, seed):
     for name in ("in", "out", "in.dead"):

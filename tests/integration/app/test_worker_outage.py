@@ -35,7 +35,6 @@ def test_exception_is_exported_and_checks_its_duration():
         jmsish.DependencyDown(retry_after="20")
 
 
-@pytest.mark.slow
 @with_and_without_transactions
 def test_no_call_starts_during_the_wait_and_then_one_tries_alone(app, broker, jms, profile):
     worker, calls, trial_may_end = app.Worker(broker.url, profile=profile), [], threading.Event()
@@ -104,7 +103,6 @@ def test_max_pause_caps_the_wait_and_ends_only_the_message_that_raised(app, brok
     assert take_bodies(broker.url, "in.dead") == ["banned"]
 
 
-@pytest.mark.slow
 @with_and_without_transactions
 def test_message_that_always_asks_for_a_wait_blocks_only_its_group(app, broker, jms, profile):
     worker, handled = app.Worker(broker.url, profile=profile), []
@@ -123,7 +121,6 @@ def test_message_that_always_asks_for_a_wait_blocks_only_its_group(app, broker, 
     assert sorted(handled) == list("123456")
 
 
-@pytest.mark.slow
 def test_finished_messages_of_a_batch_are_committed_before_the_wait(worker, jms, broker):
     calls = Counter()
 

@@ -40,7 +40,6 @@ def lose_connection(worker, delays, units=1):
     wait_for(lambda: delays[count:].count(0.1) >= units and worker.health.healthy)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("template", ["{}", "failover:({})"])
 def test_wait_grows_up_to_its_maximum_while_connections_die_young(app, broker, delays, template, monkeypatch):
     stop_clock(monkeypatch)
@@ -54,7 +53,6 @@ def test_wait_grows_up_to_its_maximum_while_connections_die_young(app, broker, d
     assert max(delays) <= 5
 
 
-@pytest.mark.slow
 def test_finished_message_resets_the_wait(worker, jms, delays):
     worker.listener("in")(lambda message: None)
     with worker:
@@ -66,7 +64,6 @@ def test_finished_message_resets_the_wait(worker, jms, delays):
     assert delays[-1] == 0.1
 
 
-@pytest.mark.slow
 def test_connection_that_has_lasted_resets_the_wait(worker, delays, monkeypatch):
     worker.listener("in")(lambda message: None)
     with worker:
@@ -77,7 +74,6 @@ def test_connection_that_has_lasted_resets_the_wait(worker, delays, monkeypatch)
     assert delays[-1] == 0.1
 
 
-@pytest.mark.slow
 def test_listener_that_would_miss_messages_does_not_back_off(worker, delays):
     worker.listener("topic://news")(lambda message: None)
     with worker:
@@ -86,7 +82,6 @@ def test_listener_that_would_miss_messages_does_not_back_off(worker, delays):
     assert delays == [0.1] * 4
 
 
-@pytest.mark.slow
 def test_units_wait_for_the_same_moment(app, broker, jms, delays, monkeypatch):
     """Artemis would tie every group to the units that come first."""
     stop_clock(monkeypatch)
@@ -102,7 +97,6 @@ def test_units_wait_for_the_same_moment(app, broker, jms, delays, monkeypatch):
     assert longest == pytest.approx([longest[0]] * 4, abs=1e-4)
 
 
-@pytest.mark.slow
 def test_unit_in_a_call_joins_the_wait_and_a_stop_ends_it(app, broker, jms, monkeypatch):
     set_min_uptime(monkeypatch, 3600)
     monkeypatch.setattr("jmsish.app.flapping._MIN_SECONDS", 3600)

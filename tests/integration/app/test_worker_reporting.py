@@ -55,7 +55,6 @@ async def set_tenant_async(context, call_next):
         tenant.reset(token)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("set_by", ["middleware", "async middleware", "handler"])
 def test_records_and_observers_have_the_variables_of_their_attempt(app, worker, jms, records, set_by):
     if set_by == "async middleware" and app is jmsish:
@@ -125,7 +124,6 @@ def test_health_is_plain_json_and_keeps_its_destination(worker, jms):
     assert pickle.loads(pickle.dumps(health)).listeners[0].destination == jmsish.Queue("in")
 
 
-@pytest.mark.slow
 def test_error_names_are_bounded(worker, jms):
     @worker.listener("in", max_attempts=MAX_ERROR_NAMES + 5, backoff=0)
     def handle(message, context):

@@ -85,7 +85,6 @@ def test_handler_that_always_outlasts_its_lock_is_dead_lettered_with_that_reason
     assert "outlasted the broker's consumer timeout or lock" in letter.properties["jmsish_error"]
 
 
-@pytest.mark.slow
 def test_message_whose_lock_expires_unread_is_not_handled(service, worker, clock):
     calls = []
 
@@ -107,7 +106,6 @@ def test_message_whose_lock_expires_unread_is_not_handled(service, worker, clock
     assert [count > 1 for body, count in calls if body == "2"] == [True]
 
 
-@pytest.mark.slow
 def test_clock_that_is_ahead_of_the_services_gives_up_no_message(app, service, clock):
     worker = app.Worker(service.url, profile="servicebus", clock=lambda: clock() + 3600)
     worker.listener("orders")(lambda message, context: context.send("invoices", message.body))
@@ -117,7 +115,6 @@ def test_clock_that_is_ahead_of_the_services_gives_up_no_message(app, service, c
     assert read_invoices(service) == ["1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "error",
     [
@@ -200,7 +197,6 @@ def test_refused_send_is_not_overtaken_by_the_next_message(service, worker):
     assert read_invoices(service) == ["1", "2"]
 
 
-@pytest.mark.slow
 def test_throttled_dead_letter_does_not_wait_for_the_lock_to_expire(service, worker):
     answers = [ACCEPTED, *[Rejected(AmqpError("com.microsoft:server-busy"))] * 3]
     service.answer = lambda message: answers.pop()

@@ -47,7 +47,6 @@ def site():
         yield site
 
 
-@pytest.mark.slow
 class TestBundledBroker(SharedCommitScenarios):
     pass
 
@@ -76,7 +75,6 @@ class SlowUplink(Relay):
         super().relay(source, sink, direction)
 
 
-@pytest.mark.slow
 def test_large_send_on_a_slow_link_is_not_taken_for_a_full_queue(site, app):
     body = bytes(2_000_000)
     with closing(SlowUplink(("127.0.0.1", site.broker.listen().port))) as uplink:
@@ -91,7 +89,6 @@ def count_sessions(worker):
     return len({id(unit._receiver.session) for unit in worker._supervisor.units})
 
 
-@pytest.mark.slow
 def test_units_need_one_session_between_them(app, caplog):
     with open_site(config={"limits": {"max_sessions": 4}}) as site:
         worker = app.Worker(site.url)
@@ -110,7 +107,6 @@ def test_units_need_one_session_between_them(app, caplog):
     assert (count_sessions(worker), worker.health.failures, caplog.text) == (3, 0, "")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "concurrency", "sessions"), [(None, 1, 1), ("unknown", 3, 3), ("solace", 3, 1)])
 def test_elsewhere_it_means_auto(app, profile, concurrency, sessions):
     with open_site() as site:
@@ -153,7 +149,6 @@ def test_refused_commit_is_bisected_without_calling_a_handler_again(app, monkeyp
     assert sorted(map(len, batches)) == [1, 1, 1, 2, 2, 4, 4, 8, 8, 16]
 
 
-@pytest.mark.slow
 def test_unconfirmed_send_holds_up_only_its_own_message(app):
     with open_site() as site:
         site.broker.declare_exchange("gate", type="fanout").bind(site.broker.declare_queue("behind").name)
@@ -193,7 +188,6 @@ def test_each_send_belongs_to_the_trace_of_its_own_message(site, app, monkeypatc
     assert (len(recorder.spans("receive in")), len(recorder.spans("commit"))) == (5, 1)
 
 
-@pytest.mark.slow
 def test_observer_that_exits_stops_the_worker(site):
     worker, counter = jmsish.Worker(site.url), itertools.count()
     forward(site, worker)
@@ -246,7 +240,6 @@ def open_slow_target(site):
         yield lambda timeout=TIMEOUT: (message := consumer.receive(timeout)) and message.body
 
 
-@pytest.mark.slow
 def test_message_that_has_paused_waits_in_line_for_a_target_that_is_read_slowly(site, app):
     worker, arrived = app.Worker(site.url), []
 
@@ -266,7 +259,6 @@ def test_message_that_has_paused_waits_in_line_for_a_target_that_is_read_slowly(
     assert (sorted(arrived, key=int), worker.health.dead_lettered) == (numbers(40), 0)
 
 
-@pytest.mark.slow
 def test_stop_does_not_wait_for_a_target_that_is_read_slowly(site, app, monkeypatch):
     worker, arrived, may_end = app.Worker(site.url, timeout=1), [], threading.Event()
 
@@ -292,7 +284,6 @@ def test_stop_does_not_wait_for_a_target_that_is_read_slowly(site, app, monkeypa
     assert sorted(filter(None, arrived + left), key=int) == numbers(100) and worker.health.processed < 40
 
 
-@pytest.mark.slow
 def test_short_probe_ends_a_stall(app, monkeypatch):
     monkeypatch.setattr("jmsish.app.commit_queue._REST_FACTOR", 1e6)  # no long probe is ever due
     monkeypatch.setattr(CommitQueue, "on_unconfirmed", record_calls(CommitQueue.on_unconfirmed, stalls := []))
@@ -334,7 +325,6 @@ def test_observers_keep_their_threads(site):
     assert len(threads) <= 3 and not any(thread.is_alive() for thread in threads)
 
 
-@pytest.mark.slow
 def test_unit_that_waits_for_room_goes_on_while_its_own_message_is_blocked(site, app, monkeypatch):
     worker, full = app.Worker(site.url, timeout=2 * TIMEOUT), site.create_full_queue("block")
     hold_commits(monkeypatch, lambda tickets: len(tickets) == 6)

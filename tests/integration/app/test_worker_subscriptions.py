@@ -29,7 +29,6 @@ def test_one_name_for_two_subscriptions_is_refused_at_registration(worker, secon
         worker.listener(**{"destination": "topic://orders", **DURABLE, **second})(lambda message: None)
 
 
-@pytest.mark.slow
 def test_durable_and_non_durable_subscriptions_may_have_one_name(worker, jms):
     worker.listener("topic://orders", **DURABLE)(lambda message: None)
     worker.listener("topic://refunds", subscription="billing", shared=True)(lambda message: None)
@@ -39,7 +38,6 @@ def test_durable_and_non_durable_subscriptions_may_have_one_name(worker, jms):
         wait_for(lambda: worker.health.processed == 2)
 
 
-@pytest.mark.slow
 def test_two_listeners_can_share_one_subscription(worker, jms, broker):
     for _ in range(2):
         worker.listener("topic://orders", concurrency=2, **DURABLE)(lambda message: None)

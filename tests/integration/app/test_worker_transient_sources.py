@@ -20,7 +20,7 @@ SHARED_COMMIT = SHARED | {"concurrency": 3, "batch_size": "shared"}
 
 
 def extended(*values):
-    return pytest.param(*values, marks=pytest.mark.repetition)
+    return pytest.param(*values, marks=pytest.mark.extended)
 
 
 def publish(url, destination):
@@ -94,7 +94,6 @@ class StallingRelay(Relay):
             sink.sendall(data)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, extended(SHARED_COMMIT), extended({"list_size": 3})], ids=str)
 def test_silent_broker_costs_no_message_and_repeats_none(app, broker, caplog, options):
     handled = []
@@ -134,16 +133,14 @@ def frozen_worker(app, broker):
         yield worker, freeze
 
 
-@pytest.mark.slow
-@pytest.mark.repetition
+@pytest.mark.extended
 def test_stop_ends_the_wait_for_a_late_commit(frozen_worker):
     worker, _ = frozen_worker
     worker.stop(TIMEOUT)
     assert worker.health.processed == 0
 
 
-@pytest.mark.slow
-@pytest.mark.repetition
+@pytest.mark.extended
 def test_commit_that_is_refused_late_is_repeated(frozen_worker, broker, jms):
     worker, freeze = frozen_worker
     broker.declare_queue("out", max_messages=1)
@@ -194,7 +191,6 @@ def test_concurrency_on_an_exchange_handles_each_message_once(worker, broker, ca
     assert ["subscription=NAME" in text for text in list_warnings(caplog)] == [True] * warnings
 
 
-@pytest.mark.slow
 def test_sole_unit_of_an_exchange_subscribes_again_without_another_warning(app, broker, caplog):
     with closing(StallingRelay(broker.listen().url)) as relay:
         worker = app.Worker(relay.url)
@@ -215,7 +211,6 @@ def test_sole_unit_of_an_exchange_subscribes_again_without_another_warning(app, 
         ("topic://in", {"selector": "JMSXUserID IS NULL"} | SHARED, 0),
     ],
 )
-@pytest.mark.slow
 def test_requeue_warns_once_if_its_copies_can_go_astray_and_still_works(caplog, source, options, warnings):
     worker = jmsish.Worker()
 

@@ -26,7 +26,6 @@ def bound(broker: jmsish.EmbeddedBroker, exchange: str = "orders") -> set[tuple[
     return {(binding.queue, binding.key) for binding in broker.exchange(exchange).bindings()}
 
 
-@pytest.mark.slow
 def test_create_update_delete_exchange(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     assert run("create", broker.url, "exchange://news", "type=fanout", "alternate=amq.topic", "durable=true") == ""
     news = broker.exchange("news")
@@ -37,7 +36,6 @@ def test_create_update_delete_exchange(broker: jmsish.EmbeddedBroker, run: Run) 
     assert news.is_deleted
 
 
-@pytest.mark.slow
 def test_bind_and_unbind(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("bind", broker.url, "orders", "green", "eu.#")
     run("bind", broker.url, "exchange://orders", "queue://green")
@@ -55,7 +53,6 @@ def test_bind_exchange_to_exchange(broker: jmsish.EmbeddedBroker, run: Run) -> N
     assert broker.exchange("amq.fanout").bindings() == []
 
 
-@pytest.mark.slow
 def test_binding_arguments_use_json_types(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     arguments = ("x-match=all", "size=3", "eu=true", "colour=null", 'number="3"', "list=[1]")
     run("bind", broker.url, "amq.match", "green", *(word for text in arguments for word in ("--argument", text)))
@@ -68,7 +65,6 @@ def test_binding_arguments_use_json_types(broker: jmsish.EmbeddedBroker, run: Ru
     assert binding.arguments == {"x-match": "any"}
 
 
-@pytest.mark.slow
 def test_bindings_are_listed(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("bind", broker.url, "orders", "green", "#", "--argument", "x-filter-jms-selector=a = 1")
     run("send", broker.url, "orders/k", "-m", "hello")
@@ -98,7 +94,6 @@ arguments = { x-filter-jms-selector = "a = 1" }
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", REBINDS)
 @pytest.mark.parametrize("source", ["file", "standard input"])
 def test_rebind_applies_all_changes(
@@ -115,7 +110,6 @@ def test_rebind_applies_all_changes(
     assert binding.arguments == {"x-filter-jms-selector": "a = 1"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -138,7 +132,6 @@ def test_failed_rebind_changes_nothing(
     assert bound(broker) == {("blue", "k")}
 
 
-@pytest.mark.slow
 def test_binding_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -> None:
     for arguments, status, expected in [
         (("bind", "orders", "nowhere"), 1, "no queue 'nowhere' (status 404)"),

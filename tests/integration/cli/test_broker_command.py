@@ -38,7 +38,6 @@ def read_line(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, TERMINATE], ids=lambda number: number.name)
 def test_serves_until_signalled(start: Start, number: int) -> None:
     process = start("broker", "--host", "127.0.0.1", "--port", "0")
@@ -55,7 +54,6 @@ def test_serves_until_signalled(start: Start, number: int) -> None:
     assert output == "" and "memory only" in error and error.count("\n") == 1
 
 
-@pytest.mark.slow
 def test_send_and_receive_subprocesses(start: Start, tmp_path: Path) -> None:
     url = read_line(start("broker", "--port", "0")).split()[-1]
     (tmp_path / "lines").write_text("a\nb\n", encoding="utf-8")
@@ -65,7 +63,6 @@ def test_send_and_receive_subprocesses(start: Start, tmp_path: Path) -> None:
     assert receiver.returncode == 0
 
 
-@pytest.mark.slow
 def test_receive_flushes_each_message(start: Start) -> None:
     url = read_line(start("broker", "--port", "0")).split()[-1]
     reader = start("receive", url, "q")
@@ -78,7 +75,6 @@ def test_receive_flushes_each_message(start: Start) -> None:
     assert reader.wait(30) == 130
 
 
-@pytest.mark.slow
 def test_unwritten_message_survives_broken_pipe(start: Start) -> None:
     """As in `jmsish receive ... | head -1`."""
     url = read_line(start("broker", "--port", "0")).split()[-1]
@@ -97,7 +93,6 @@ def test_unwritten_message_survives_broken_pipe(start: Start) -> None:
         assert message is not None and message.body == "two"
 
 
-@pytest.mark.slow
 def test_config_sets_limits_and_listeners(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "broker.toml"
     config.write_text(
@@ -116,7 +111,6 @@ def test_config_sets_limits_and_listeners(start: Start, tmp_path: Path) -> None:
         session.commit()
 
 
-@pytest.mark.slow
 def test_router_prints_listener_roles(start: Start, tmp_path: Path) -> None:
     interior = '[router]\nid = "INT.A"\nmode = "interior"\n'
     listeners = "".join(f'[[listeners]]\nport = 0\nrole = "{role}"\n' for role in ("normal", "edge", "inter-router"))
@@ -140,7 +134,6 @@ def test_router_prints_listener_roles(start: Start, tmp_path: Path) -> None:
     assert tree == "EA1 (edge)\n└─ INT.A (interior)\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "words"),
     [("[queues.orders]\nmax_delivery_attemps = 1\n", "max_delivery_attempts"), ("not toml", "broker.toml")],
@@ -153,7 +146,6 @@ def test_invalid_config_is_one_line_error(start: Start, tmp_path: Path, text: st
     assert error.startswith("jmsish: ") and error.count("\n") == 1 and words in error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "words"),
     [
@@ -170,7 +162,6 @@ def test_incomplete_tls_flags_name_the_missing_flag(start: Start, flags: str, wo
     assert error.count("\n") == 1 and words in error
 
 
-@pytest.mark.slow
 def test_port_in_use_is_one_line_error(start: Start) -> None:
     port = read_line(start("broker", "--port", "0")).rpartition(":")[2].strip()
     process = start("broker", "--port", port)
@@ -179,7 +170,6 @@ def test_port_in_use_is_one_line_error(start: Start) -> None:
     assert error.startswith("jmsish: ") and error.count("\n") == 1 and port in error
 
 
-@pytest.mark.slow
 def test_websocket_port(start: Start) -> None:
     process = start("broker", "--port", "0", "--ws-port", "0")
     urls = [read_line(process).split()[-1] for _ in range(2)]
@@ -188,7 +178,6 @@ def test_websocket_port(start: Start) -> None:
         session.create_producer(session.create_queue("orders")).send("one")
 
 
-@pytest.mark.slow
 def test_unused_tls_flags_are_reported(start: Start, tmp_path: Path) -> None:
     config = tmp_path / "broker.toml"
     config.write_text("[[listeners]]\nport = 0\n")

@@ -115,7 +115,6 @@ def test_vhost_option(run: Run, file: Path) -> None:
 KEY = scram_key("SCRAM-SHA-256", "secret")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "note"),
     [

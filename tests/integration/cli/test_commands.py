@@ -15,7 +15,6 @@ from tests.support.jms.foreign import ForeignClient
 from tests.support.relay import vacant_port
 
 
-@pytest.mark.slow
 def test_lines_round_trip_in_order(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     report = "jmsish: sent 1 empty line(s) as messages\n"
     assert run("send", broker.url, "q", stdin="one\n\nthree: ü 日本\nno newline at the end", stderr=report) == ""
@@ -25,7 +24,6 @@ def test_lines_round_trip_in_order(broker: jmsish.EmbeddedBroker, run: Run) -> N
     assert broker.queue("q").depth == 0
 
 
-@pytest.mark.slow
 def test_send_file_lines_over_tcp(broker: jmsish.EmbeddedBroker, run: Run, tmp_path: Path) -> None:
     url = broker.listen().url
     (tmp_path / "lines").write_text("a\nb\n", encoding="utf-8")
@@ -43,7 +41,6 @@ def test_receive_stops_at_timeout(broker: jmsish.EmbeddedBroker, run: Run) -> No
     assert run("receive", broker.url, "q", "--timeout", "0.1") == "a\nb\n"
 
 
-@pytest.mark.slow
 def test_binary_file_round_trip(broker: jmsish.EmbeddedBroker, run: Run, tmp_path: Path) -> None:
     data = bytes(range(256)) * 1000
     (tmp_path / "photo").write_bytes(data)
@@ -60,7 +57,6 @@ def test_send_file_as_text(broker: jmsish.EmbeddedBroker, run: Run, tmp_path: Pa
     assert isinstance(message, jmsish.TextMessage) and message.body == "two\nlines\n"
 
 
-@pytest.mark.slow
 def test_json_bodies_properties_and_headers(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     headers = ["--header", "priority=9", "--header", "type=order", "--header", "correlation-id=c-1"]
     properties = ["--property", "colour=red", "--property", "weight:int=5"]
@@ -76,7 +72,6 @@ def test_json_bodies_properties_and_headers(broker: jmsish.EmbeddedBroker, run: 
     }.items()  # fmt: skip
 
 
-@pytest.mark.slow
 def test_envelope_round_trip(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("send", broker.url, "old", "-m", "hello", "--property", "n:int=1", "--header", "type=greeting")
     lines = run("receive", broker.url, "old", "-n", "1", "--timeout", "5", "--json")
@@ -86,7 +81,6 @@ def test_envelope_round_trip(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     assert (message.body, message.jms_type, message.properties["n"]) == ("hello", "greeting", 1)
 
 
-@pytest.mark.slow
 def test_browse_does_not_consume(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("send", broker.url, "q", stdin="a\nb\nc\n")
     assert run("browse", broker.url, "q") == "a\nb\nc\n"
@@ -95,7 +89,6 @@ def test_browse_does_not_consume(broker: jmsish.EmbeddedBroker, run: Run) -> Non
     assert broker.queue("q").depth == 3
 
 
-@pytest.mark.slow
 def test_transacted_send_is_atomic(broker: jmsish.EmbeddedBroker, run_failing: RunFailing, run: Run) -> None:
     status, error = run_failing("send", broker.url, "q", "--json", "--transacted", stdin=b'"good"\nbad\n')
     assert status == 1 and "line 2" in error
@@ -112,7 +105,6 @@ def test_receive_commit_and_rollback(broker: jmsish.EmbeddedBroker, run: Run) ->
     assert broker.queue("q").depth == 1
 
 
-@pytest.mark.slow
 def test_prefetched_messages_keep_delivery_count(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("send", broker.url, "q", stdin="a\nb\nc\n")
     run("receive", broker.url, "q", "-n", "1", "--timeout", "5", "--prefetch", "10")
@@ -125,7 +117,6 @@ def test_too_few_messages_exits_1(broker: jmsish.EmbeddedBroker, run_failing: Ru
     assert status == 1 and "received 0 of 1" in error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
@@ -162,7 +153,6 @@ def test_usage_error_exits_2(arguments: list[str], words: str, run_failing: RunF
     assert status == 2 and words in error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
@@ -214,7 +204,6 @@ def test_debug_shows_the_traceback(capfd: pytest.CaptureFixture[str]) -> None:
     assert "Traceback" in error and error.splitlines()[-1].startswith("jmsish: ")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", ["", *COMMANDS])
 def test_help_has_examples(command: str, capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as end:
@@ -223,7 +212,6 @@ def test_help_has_examples(command: str, capsys: pytest.CaptureFixture[str]) -> 
     assert f"jmsish {command}".strip() in capsys.readouterr().out.partition("examples:")[2]
 
 
-@pytest.mark.slow
 def test_property_name_validation_can_be_disabled(broker, run, run_failing):
     command = ("send", broker.url, "q", "-m", "x", "--property", "x-request-id=7")
     assert "validatePropertyNames" in run_failing(*command)[1]
@@ -250,7 +238,6 @@ def test_rejected_non_persistent_send_exits_1(broker, run_failing):
     assert status == 1 and "SendRejectedError" in error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--transacted",)])
 @pytest.mark.parametrize(
     "payload", [b"\x00\x53\x77\xa1\x05ab", b"\x00\x53\x77\xa1\x01\xff"], ids=["truncated", "invalid"]

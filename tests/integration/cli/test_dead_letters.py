@@ -22,7 +22,6 @@ def depths(broker):
     return {(each.client_id, each.name): each.depth for each in broker.subscriptions() if each.depth}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("topic", "options"),
     [
@@ -50,7 +49,6 @@ def test_replayed_letter_keeps_what_the_inbox_needs(broker, connection, run):
     assert message.properties["jmsish_original_message_id"] == "ID:first"
 
 
-@pytest.mark.slow
 def test_subscriptions_can_share_a_dead_letter_queue(broker, connection, run):
     subscribe(connection, "mail", "shipping", "audit")
     with jmsish.connect(broker.url, client_id="shop") as other:
@@ -63,7 +61,6 @@ def test_subscriptions_can_share_a_dead_letter_queue(broker, connection, run):
     assert depths(broker) == {(None, "shipping"): 1, ("shop", "mail"): 1}
 
 
-@pytest.mark.slow
 def test_letter_returns_to_a_non_durable_subscription(broker, connection, run):
     consumer = connection.create_session().create_shared_consumer(EVENTS, "mail")
     send_letter(connection, "mail.dead", "events", jmsish_original_subscription="mail")
@@ -71,7 +68,6 @@ def test_letter_returns_to_a_non_durable_subscription(broker, connection, run):
     assert consumer.receive(timeout=30).body == "event"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("topic", "subscription", "problem"),
     [
@@ -95,7 +91,6 @@ def test_unrecorded_subscription_is_found_if_the_topic_has_no_other(broker, conn
     assert run("move", broker.url, "mail.dead") == f"1 to queue://{MAIL}\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("queue", "others"), [("mail.dead", ["shipping"]), ("failed", [])])
 def test_uncertain_subscription_is_only_named(broker, connection, run, run_failing, queue, others):
     subscribe(connection, "mail", *others)
@@ -117,7 +112,6 @@ def test_retry_queue_is_named_without_permission_to_manage(run_failing):
         assert bodies(broker, "mail.dead") == ["event"]
 
 
-@pytest.mark.slow
 def test_workers_record_outranks_an_earlier_one_of_the_broker(broker, connection, run):
     dead_letter(broker, "red 1")
     subscribe(connection, "mail")
@@ -132,7 +126,6 @@ def test_workers_record_outranks_an_earlier_one_of_the_broker(broker, connection
 ARTEMIS_RECORD = {"_AMQ_ORIG_ADDRESS": "orders", "_AMQ_ORIG_QUEUE": "orders"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("queue", "workers_record", "origin"),
     [
@@ -148,13 +141,11 @@ def test_properties_of_artemis_are_the_origin_of_last_resort(broker, connection,
     assert run("move", broker.url, queue) == f"1 to queue://{origin}\n"
 
 
-@pytest.mark.slow
 def test_properties_of_a_divert_are_no_origin(broker, connection, run_failing):
     connection.create_session().create_producer("audit").send("order", properties=ARTEMIS_RECORD)
     assert "is unknown; give TO" in run_failing("move", broker.url, "audit")[1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("origin", ["queue://", "topic://", "orders", 7])
 def test_invalid_record_is_no_origin(broker, connection, run_failing, origin):
     send_letter(connection, "mail.dead", "events", jmsish_original_destination=origin)
@@ -175,7 +166,6 @@ def test_browse_shows_the_brokers_reason(broker, capfd):
     assert "failed on queue://orders: max-delivery-attempts" in capfd.readouterr().err
 
 
-@pytest.mark.slow
 def test_browse_shows_no_reason_after_a_replay(broker, run):
     dead_letter(broker, "red 1")
     run("move", broker.url, "dead")

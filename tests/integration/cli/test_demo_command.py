@@ -40,7 +40,6 @@ APIS = [[], ["--aio"]]
 TRANSPORTS = [[], ["--tcp"]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", APIS, ids=["sync", "aio"])
 @pytest.mark.parametrize("transport", TRANSPORTS, ids=["vm", "tcp"])
 def test_sample_orders(demo: Demo, api: list[str], transport: list[str]) -> None:
@@ -53,7 +52,6 @@ def test_sample_orders(demo: Demo, api: list[str], transport: list[str]) -> None
     assert "| lost" in output and "all orders accounted for" in output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", APIS, ids=["sync", "aio"])
 def test_external_broker(demo: Demo, api: list[str]) -> None:
     with jmsish.EmbeddedBroker() as broker:
@@ -64,13 +62,11 @@ def test_external_broker(demo: Demo, api: list[str]) -> None:
             assert totals["redelivered"] == 14 * 2 + 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arguments", [["--prefetch", "0"], ["--prefetch", "1"], ["--batch", "1"], ["--batch", "1000"]])
 def test_prefetch_and_batch_sizes(demo: Demo, arguments: list[str]) -> None:
     assert demo("--limit", "60", *arguments)[0]["processed"] == 52
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("every", ["0", "1", "2"])
 @pytest.mark.parametrize("attempts", ["1", "2", "5"])
 def test_failure_rates(demo: Demo, every: str, attempts: str) -> None:
@@ -78,13 +74,11 @@ def test_failure_rates(demo: Demo, every: str, attempts: str) -> None:
     assert totals["processed"] + totals["dead_lettered"] == totals["sent"] == 21
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "count"), [("orders.csv", 300), ("orders.jsonl", 120), ("orders.txt", 60)])
 def test_file_formats(demo: Demo, name: str, count: int) -> None:
     assert demo(str(DATA / name))[0]["sent"] == count
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "count"),
     [("one", 1), ("a\nb\n", 2), ("\n\n\n", 3), ("same\n" * 10, 10), ("x" * 3_000_000 + "\nshort\n", 2)],
@@ -96,7 +90,6 @@ def test_unusual_files(demo: Demo, tmp_path: Path, text: str, count: int) -> Non
     assert totals["sent"] == totals["processed"] + totals["dead_lettered"] == count
 
 
-@pytest.mark.slow
 def test_timeline_shows_rollback(demo: Demo) -> None:
     _, output = demo("--limit", "30", "--trace", "8", "--width", "120")
     assert "order 7 │" in output
@@ -104,25 +97,21 @@ def test_timeline_shows_rollback(demo: Demo) -> None:
         assert words in output
 
 
-@pytest.mark.slow
 def test_timeline_shows_connection_loss(demo: Demo) -> None:
     _, output = demo("--limit", "30", "--trace", "19-21")
     assert "order 20 │" in output and "order 18 │" not in output
     assert "! connection lost" in output.replace("\n", " ")
 
 
-@pytest.mark.slow
 def test_trace_option_before_file(demo: Demo) -> None:
     totals, output = demo("--trace", str(DATA / "orders.txt"))
     assert totals["sent"] == 60 and "order 12" in output
 
 
-@pytest.mark.slow
 def test_quiet_is_one_line(demo: Demo) -> None:
     assert demo("--quiet", "--limit", "10")[1].count("\n") == 1
 
 
-@pytest.mark.slow
 def test_runs_from_any_directory(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "jmsish", "demo", "--limit", "20"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=60, env=environment())
@@ -136,7 +125,6 @@ def environment() -> dict[str, str]:
     return {"PYTHONPATH": root, "PATH": "/usr/bin:/bin", "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", APIS, ids=["sync", "aio"])
 def test_unreachable_broker_is_one_line_error(api: list[str]) -> None:
     with vacant_port() as port:
@@ -146,7 +134,6 @@ def test_unreachable_broker_is_one_line_error(api: list[str]) -> None:
     assert done.stderr.startswith("jmsish: ") and done.stderr.count("\n") == 1 and f"127.0.0.1:{port}" in done.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", APIS, ids=["sync", "aio"])
 def test_lower_broker_limit_fails_audit(
     api: list[str], capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
@@ -185,7 +172,6 @@ def test_no_progress_bar_without_rich(monkeypatch: pytest.MonkeyPatch) -> None:
     assert draw_finished_bar() == ""
 
 
-@pytest.mark.slow
 def test_row_of_totals_is_sent_with_a_remark(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "orders.csv").write_text("order,item,quantity\nA1,lamp,2\nA2,desk,4\nTotal,,6\n", encoding="utf-8")
     assert main(["demo", str(tmp_path / "orders.csv")]) == 0

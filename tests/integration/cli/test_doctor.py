@@ -47,7 +47,6 @@ def server_context(authority: trustme.CA, name: str) -> ssl.SSLContext:
 # Reachable brokers
 
 
-@pytest.mark.slow
 def test_bundled_broker_passes(capfd: pytest.CaptureFixture[str]) -> None:
     with jmsish.EmbeddedBroker() as broker:
         assert main(["doctor", broker.listen().url]) == 0
@@ -61,7 +60,6 @@ def test_bundled_broker_passes(capfd: pytest.CaptureFixture[str]) -> None:
     assert not left, "it cleans up"
 
 
-@pytest.mark.slow
 def test_over_tls(doctor: Callable[..., Diagnosis], authority: trustme.CA, tmp_path: Any) -> None:
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     with jmsish.EmbeddedBroker() as broker:
@@ -78,7 +76,6 @@ def test_in_memory(doctor: Callable[..., Diagnosis]) -> None:
     assert status == 0 and set(findings) == {"open", "broker", "capabilities"}
 
 
-@pytest.mark.slow
 def test_router_trials_require_queue(doctor: Callable[..., Diagnosis]) -> None:
     with jmsish.EmbeddedBroker() as broker, RouterNetwork("EA1", routes={"work.": ("EA1", broker.url)}) as network:
         status, findings, _ = doctor(network["EA1"].url)
@@ -90,7 +87,6 @@ def test_router_trials_require_queue(doctor: Callable[..., Diagnosis]) -> None:
         assert findings[trial]["result"] == "missing"
 
 
-@pytest.mark.slow
 def test_unsupported_feature_is_not_a_failure(doctor: Callable[..., Diagnosis]) -> None:
     with jmsish.EmbeddedBroker(profile="rabbitmq") as broker:
         broker.declare_queue("scratch")
@@ -103,7 +99,6 @@ def test_unsupported_feature_is_not_a_failure(doctor: Callable[..., Diagnosis]) 
     assert report["summary"].startswith("all supported features work; missing: transaction, browse, delay")
 
 
-@pytest.mark.slow
 def test_service_bus_gets_a_note_on_locks_and_keeps_no_message(doctor):
     with jmsish.EmbeddedBroker(profile="servicebus") as broker:
         scratch = broker.declare_queue("scratch")
@@ -112,7 +107,6 @@ def test_service_bus_gets_a_note_on_locks_and_keeps_no_message(doctor):
     assert "a rolled-back message stays locked" in findings["settings"]["detail"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "setting"),
     [("artemis", "dead-letter-address"), ("activemq", "every policyEntry"), ("dispatch", "prefetch=1")],
@@ -124,7 +118,6 @@ def test_names_the_settings_that_no_trial_can_observe(doctor, broker, profile, s
     assert "the manual has more" in findings["settings"]["detail"]
 
 
-@pytest.mark.slow
 def test_fails_if_nothing_can_be_sent(doctor):
     with jmsish.EmbeddedBroker(config={"policy": {"auto_create": False}}) as broker:
         status, findings, report = doctor(broker.url)
@@ -136,7 +129,6 @@ def test_summary_mentions_skipped_trials(doctor, broker):
     assert "not tested" in doctor(broker.url, "--no-trials")[2]["summary"]
 
 
-@pytest.mark.slow
 def test_failed_trial_exits_1(doctor: Callable[..., Diagnosis]) -> None:
     with jmsish.EmbeddedBroker(config={"queues": {"few": {"max_messages": 1}}}) as broker:
         status, findings, report = doctor(broker.listen().url, "--queue", "few", "--timeout", "2")
@@ -164,7 +156,6 @@ def test_connection_refused(doctor: Callable[..., Diagnosis]) -> None:
     assert "is the broker running" in findings["connect"]["advice"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "name", "advice"),
     [
@@ -195,7 +186,6 @@ def test_plain_url_on_tls_port(doctor: Callable[..., Diagnosis], authority: trus
     assert findings["protocol"]["advice"] == "use amqps:// instead of amqp://"
 
 
-@pytest.mark.slow
 def test_tls_url_on_plain_port(doctor: Callable[..., Diagnosis]) -> None:
     with jmsish.EmbeddedBroker() as broker:
         address = broker.listen().url.partition("://")[2]
@@ -204,14 +194,12 @@ def test_tls_url_on_plain_port(doctor: Callable[..., Diagnosis]) -> None:
     assert "speaks AMQP 1.0 without TLS: use amqp:// instead of amqps://" in findings["TLS"]["advice"]
 
 
-@pytest.mark.slow
 def test_tls_url_on_http_port(doctor: Callable[..., Diagnosis]) -> None:
     with servers.serving(servers.http) as address:
         _, findings, _ = doctor(f"amqps://{address}", "--timeout", "2")
     assert findings["TLS"]["advice"].startswith("this port speaks HTTP")
 
 
-@pytest.mark.slow
 def test_https_port(doctor: Callable[..., Diagnosis], authority: trustme.CA) -> None:
     with servers.serving(servers.http, server_context(authority, "127.0.0.1")) as address:
         _, findings, _ = doctor(f"amqps://{address}", "--insecure", "--timeout", "2")
@@ -228,7 +216,6 @@ def test_certificate_name_mismatch(doctor: Callable[..., Diagnosis], authority: 
     assert "tls_server_name" in findings["TLS"]["advice"]
 
 
-@pytest.mark.slow
 def test_untrusted_certificate(doctor: Callable[..., Diagnosis], authority: trustme.CA) -> None:
     with servers.serving(servers.closing, server_context(authority, "127.0.0.1")) as address:
         _, findings, _ = doctor(f"amqps://{address}")
@@ -236,7 +223,6 @@ def test_untrusted_certificate(doctor: Callable[..., Diagnosis], authority: trus
     assert "--ca FILE" in findings["TLS"]["advice"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize("protocol", ["amqp", "ws"])
 def test_client_certificate_required(
@@ -353,7 +339,6 @@ def test_websocket_url_on_other_protocol(
     assert "open" not in findings
 
 
-@pytest.mark.slow
 def test_websocket_url_on_amqp_port(doctor: Callable[..., Diagnosis], authority: trustme.CA) -> None:
     with jmsish.EmbeddedBroker() as broker:
         plain = broker.listen().url.partition("://")[2]
@@ -383,7 +368,6 @@ def test_proxy_rejection_is_reported(doctor: Callable[..., Diagnosis]) -> None:
     proxy.close()
 
 
-@pytest.mark.slow
 def test_unreachable_host_is_logged_once(doctor: Callable[..., Diagnosis], caplog: pytest.LogCaptureFixture) -> None:
     with jmsish.EmbeddedBroker() as broker, vacant_port() as port:
         doctor(f"failover:(amqp://127.0.0.1:{port},{broker.listen().url})")

@@ -42,7 +42,6 @@ def contents(text):
     ]
 
 
-@pytest.mark.slow
 def test_saved_output_is_restored(broker, run):
     expected = contents(SAVED.read_text("utf-8"))
     run("send", broker.url, "q", "--envelope", str(SAVED))
@@ -82,7 +81,6 @@ def test_malformed_envelope_names_line(broker, run_failing, line):
     assert status == 1 and "line 2" in error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("content_type", ["application/json", "text/xml; charset=ISO-8859-1", None])
 def test_text_keeps_content_type(broker, run, content_type):
     message = jmsish.TextMessage('"Zürich"')

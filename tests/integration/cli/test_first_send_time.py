@@ -7,8 +7,6 @@ from jmsish._api.arguments import OriginalIdentity
 from jmsish.cli.main import main
 from tests.support.app import TIMEOUT, run_until, take
 
-pytestmark = pytest.mark.slow
-
 NAME = "jmsish_original_timestamp"
 SENT_AT = 1_700_000_000_123
 

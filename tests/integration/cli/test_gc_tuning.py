@@ -74,7 +74,6 @@ def frozen_cycles(count: int = COUNT) -> weakref.ref[Cycle]:
     return weakref.ref(cycles[0])
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(FREE_THREADED, reason="the free-threaded collector has no generations")
 def test_survivors_are_frozen() -> None:
     before = Cycle()
@@ -87,7 +86,6 @@ def test_survivors_are_frozen() -> None:
     assert is_scanned(before)
 
 
-@pytest.mark.slow
 def test_short_lived_cycle_is_freed() -> None:
     with GCTuner(lambda: 0):
         cycle = weakref.ref(Cycle())
@@ -95,7 +93,6 @@ def test_short_lived_cycle_is_freed() -> None:
         assert cycle() is None
 
 
-@pytest.mark.slow
 def test_growth_causes_no_full_collection(full_collections: list[int]) -> None:
     with GCTuner(lambda: 0):
         full_collections.clear()
@@ -103,7 +100,6 @@ def test_growth_causes_no_full_collection(full_collections: list[int]) -> None:
         assert not full_collections and kept
 
 
-@pytest.mark.slow
 def test_frozen_cycles_are_freed_when_idle(time: FakeClock) -> None:
     with GCTuner(lambda: 0, allowance=COUNT * 10) as tuner:
         cycle = frozen_cycles()
@@ -117,7 +113,6 @@ def test_frozen_cycles_are_freed_when_idle(time: FakeClock) -> None:
         assert cycle() is None
 
 
-@pytest.mark.slow
 def test_concurrent_collection_does_not_refreeze(time: FakeClock, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another thread may collect between `gc.unfreeze` and the full collection."""
     unfreeze = gc.unfreeze
@@ -137,7 +132,6 @@ def test_concurrent_collection_does_not_refreeze(time: FakeClock, monkeypatch: p
         assert not is_scanned(tuner)
 
 
-@pytest.mark.slow
 def test_large_excess_is_collected_under_load(time: FakeClock) -> None:
     with GCTuner(lambda: 0, allowance=COUNT * 4) as tuner:
         cycle = frozen_cycles()
@@ -146,7 +140,6 @@ def test_large_excess_is_collected_under_load(time: FakeClock) -> None:
         assert cycle() is None
 
 
-@pytest.mark.slow
 def test_explained_memory_is_ignored(time: FakeClock, full_collections: list[int]) -> None:
     estimate = [0]
     with GCTuner(lambda: estimate[0], allowance=COUNT) as tuner:
@@ -158,7 +151,6 @@ def test_explained_memory_is_ignored(time: FakeClock, full_collections: list[int
         assert not full_collections and kept
 
 
-@pytest.mark.slow
 def test_estimate_is_computed_only_after_growth(time: FakeClock) -> None:
     calls: list[int] = []
 
@@ -173,7 +165,6 @@ def test_estimate_is_computed_only_after_growth(time: FakeClock) -> None:
         assert not calls
 
 
-@pytest.mark.slow
 def test_allowance_doubles_after_futile_collection(time: FakeClock, full_collections: list[int]) -> None:
     with GCTuner(lambda: 0, allowance=COUNT * 10) as tuner:
         kept = [Cycle() for _ in range(COUNT)]
@@ -188,7 +179,6 @@ def test_allowance_doubles_after_futile_collection(time: FakeClock, full_collect
         assert len(full_collections) == 1
 
 
-@pytest.mark.slow
 def test_settings_are_restored() -> None:
     before = gc.get_threshold(), list(gc.callbacks)
     with GCTuner(lambda: 0):
@@ -205,7 +195,6 @@ def test_embedded_broker_does_not_tune_gc() -> None:
             assert gc.get_freeze_count() <= before[2]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("config", ["", '[router]\nid = "A"\nmode = "interior"\n'])
 def test_broker_process_tunes_gc(config: str, tmp_path: object) -> None:
     path = f"{tmp_path}/broker.toml"

@@ -16,7 +16,6 @@ from tests.support.cli.commands import bodies
 from tests.support.relay import DOWN, Relay
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["file", "stdin"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_windows_text_is_decoded(broker, tmp_path, monkeypatch, encoding, source):
@@ -179,7 +178,6 @@ def test_config_encodings(run, run_failing, tmp_path):
     assert status == 1 and "line 1" in error and "UTF-8" in error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bad", ["{", '{"body": "\\ud800"}', '{"body": "x", "headers": {"priority": 12}}'])
 @pytest.mark.parametrize(("options", "sent"), [((), 3), (("--batch", "2"), 2), (("--transacted",), 0)])
 def test_error_names_the_line_and_the_messages_already_sent(broker, run_failing, bad, options, sent):
@@ -203,7 +201,6 @@ class AnswerDropper(Relay):
         sink.shutdown(socket.SHUT_WR)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("--header", "delivery-mode=non-persistent")])
 def test_error_says_that_an_unconfirmed_line_may_have_arrived(broker, run_failing, options):
     with closing(AnswerDropper(("127.0.0.1", broker.listen().port))) as relay:
@@ -239,7 +236,6 @@ def test_content_type_header(broker, run, source):
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "name"),
     [("demo", "a.jsonl"), ("demo", "a.txt"), ("send URL q --json", "a.jsonl"), ("rebind URL amq.topic", "a.json"),

@@ -10,7 +10,6 @@ from tests.support.cli.commands import Run, RunFailing
 PREDECLARED = ("amq.direct", "amq.topic", "amq.fanout", "amq.match")
 
 
-@pytest.mark.slow
 def test_queue_and_topic_lifecycle(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("create", broker.url, "orders", "max_delivery_attempts=2", "dead_letter=orders.dead")
     run("create", broker.url, "topic://prices")
@@ -31,7 +30,6 @@ def test_queue_and_topic_lifecycle(broker: jmsish.EmbeddedBroker, run: Run) -> N
     assert [line.split()[0] for line in run("list", broker.url, "*").splitlines()] == ["exchange", *PREDECLARED]
 
 
-@pytest.mark.slow
 def test_list_policy(run: Run) -> None:
     staff = {"users": ["ann", "joe"], "remote_hosts": ["*"], "may_manage": True, "max_message_size": 500}
     config = {"policy": {"max_message_size": 1000}, "vhosts": {"$default": {"groups": {"staff": staff}}}}
@@ -59,7 +57,6 @@ def test_subscriptions_are_listed(broker: jmsish.EmbeddedBroker, run: Run) -> No
     assert row.split() == ["daily", "ann", "news", "colour", "=", "'red'", "true", "false", "0", "1"]
 
 
-@pytest.mark.slow
 def test_management_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailing) -> None:
     for arguments, expected in [
         (("delete", broker.url, "nowhere"), "there is no queue 'nowhere' (status 404)"),
@@ -73,7 +70,6 @@ def test_management_errors(broker: jmsish.EmbeddedBroker, run_failing: RunFailin
     assert broker.queues() == []
 
 
-@pytest.mark.slow
 def test_may_manage_is_sufficient(run: Run) -> None:
     """Management works without permission to create queues, even at the queue limit."""
     operators = {"users": ["carol"], "remote_hosts": ["*"], "may_manage": True}
@@ -109,7 +105,6 @@ def test_long_connection_name_is_cut(broker: jmsish.EmbeddedBroker, run: Run) ->
     assert listed["connection_name"] == "x" + "é" * 49
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "query"),
     [
@@ -130,7 +125,6 @@ def test_emulations_and_profiles_keep_the_whole_management_node(run: Run, profil
         assert broker.queues() == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "query"), [("activemq", ""), ("rabbitmq-3", ""), (None, "?jms.profile=rabbitmq")])
 @pytest.mark.parametrize("command", ["list", "purge orders", "browse orders --delayed"])
 def test_unreachable_management_node_leaves_no_queue(run_failing: RunFailing, profile, query, command) -> None:

@@ -31,7 +31,6 @@ def test_selector_and_count(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     assert bodies(broker, "kept") == ["red 1", "red 3"] and bodies(broker, "dead") == ["blue 2", "red 4"]
 
 
-@pytest.mark.slow
 def test_batches_keep_order(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     run("send", broker.url, "q", stdin="".join(f"{number}\n" for number in range(25)))
     broker.declare_queue("r")
@@ -74,7 +73,6 @@ def test_unknown_target_leaves_message(broker: jmsish.EmbeddedBroker, run_failin
     assert run_failing("move", broker.url, "topic://q", "r")[0] == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("message_id", [None, "ID:o'brien"])
 def test_advice_selects_the_message_without_a_target(broker, run, run_failing, message_id):
     with jmsish.connect(broker.url) as connection:
@@ -117,7 +115,6 @@ def dead_letter_from_temporary(
     consumer.close()
 
 
-@pytest.mark.slow
 def test_queue_names_are_escaped(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunFailing) -> None:
     name = "or\x1b]0;mine\x07ders\nnone"
     dead_letter(broker, "red 1", queue=name)
@@ -143,7 +140,6 @@ def test_to_url_keeps_content_and_order(broker, other, run):
     assert (first.jms_priority, first.jms_correlation_id, type(first.properties["n"])) == (7, "c", jmsish.Long)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["persistent", "non-persistent"])
 @pytest.mark.parametrize("overflow", ["reject", "block"])
 @pytest.mark.parametrize("remote", [False, True])
@@ -170,7 +166,6 @@ def test_missing_target_uses_no_delivery_attempt(run, run_failing, remote):
         assert status == 1 and "typo" in error and bodies(broker, "q") == ["a"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remote", [False, True])
 def test_malformed_message_stops_the_move_and_stays_queued(broker, run, run_failing, tmp_path, remote):
     malformed, saved = b"\x00\x53\x77\xa1\x01\xff", tmp_path / "saved"
@@ -203,7 +198,6 @@ def test_to_url_onto_same_queue_terminates(broker, run, run_failing):
     assert bodies(broker, "q") == ["a", "b"]
 
 
-@pytest.mark.slow
 def test_target_has_separate_credentials(broker, run, run_failing, monkeypatch):
     run("send", broker.url, "q", "-m", "a")
     with jmsish.EmbeddedBroker(config={"users": {"ann": {"password": "secret"}}}) as target:
@@ -223,7 +217,6 @@ def test_mistyped_source_is_not_created(broker, run_failing, remote):
     assert [queue.name for queue in broker.queues()] == ["orders"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("remote", [False, True])
 @pytest.mark.parametrize("source", ["DLQ", "mail.dead", "failed", "expired"])
 def test_missing_dead_letter_queue_has_nothing_to_move(broker, run_failing, source, remote):
@@ -259,7 +252,6 @@ def test_exchange_as_target_is_not_reported_as_created(broker, run):
     assert run("move", broker.url, "q", "amq.fanout", "--allow-discard") == "1 to queue://amq.fanout\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True])
 @pytest.mark.parametrize("target", ["topic://news", "amq.fanout"])
 def test_messages_stay_if_nobody_subscribes(broker, run, target, is_remote):
@@ -280,7 +272,6 @@ def test_exchange_takes_the_messages_under_the_name_that_the_error_gives(broker,
     assert bodies(broker, "copies") == ["a"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "limits", [{"may_manage": False}, {"may_manage": True, "max_sessions": 1}, {"may_manage": True, "max_receivers": 1}]
 )
@@ -302,7 +293,6 @@ def test_extra_routing_keys_are_dropped(broker, run):
     assert message.annotations["x-opt-kept"] == 1
 
 
-@pytest.mark.slow
 def test_move_goes_on_when_the_broker_waits_for_the_commit(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     broker.declare_queue("q", group_window=1)
     broker.declare_queue("r")
@@ -311,7 +301,6 @@ def test_move_goes_on_when_the_broker_waits_for_the_commit(broker: jmsish.Embedd
     assert run("move", broker.url, "q", "r") == "9 to queue://r\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_remote", [False, True])
 @pytest.mark.parametrize(
     ("options", "remark"),
@@ -335,7 +324,6 @@ def test_move_says_what_it_has_left(broker: jmsish.EmbeddedBroker, run: Run, is_
     assert bodies(broker, "r") == ["ready"]
 
 
-@pytest.mark.slow
 def test_move_says_that_another_consumer_has_the_sole_right(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     broker.declare_queue("q", exclusive_consumer=True)
     broker.declare_queue("r")

@@ -63,7 +63,6 @@ def peer():
         serving.result()
 
 
-@pytest.mark.slow
 def test_the_transacted_session_uses_the_source_first_and_keeps_to_100_messages(peer, run):
     assert run("move", peer.url, "orders.dead", "orders") == "51 to queue://orders\n"
     assert [payload[-3:] for payload in peer.moved] == [b"m%d" % number for number in range(10, 61)]

@@ -11,8 +11,6 @@ from jmsish.cli.move import window as move_window
 from tests.support.cli.commands import bodies
 from tests.support.scenarios.window_scenarios import BODIES, WINDOW, WindowScenarios, call_after_send, create_route
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(params=["origin", "target", "between"])
 def route(request):

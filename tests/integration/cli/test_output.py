@@ -12,7 +12,6 @@ import pytest
 from jmsish.cli.main import main
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [
@@ -46,7 +45,6 @@ def test_secrets_are_not_printed(broker, capfd, line):
     assert output and "HUNTER" not in output
 
 
-@pytest.mark.slow
 def test_controls_are_escaped_only_on_a_terminal(broker, run, monkeypatch):
     body = "red\x1b[31m\x9b\t日本"
     run("send", broker.url, "q", "-m", body)

@@ -15,13 +15,13 @@ from jmsish.drivers.piped_files import read_file
 from tests.support.cli.commands import bodies
 from tests.support.platforms import WINDOWS, PythonProcess
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(WINDOWS, reason="Windows has no /dev/fd")]
+pytestmark = pytest.mark.skipif(WINDOWS, reason="Windows has no /dev/fd")
 
 USERS = '[alice]\npassword = "secret"\n'
 ALICE = {"username": "alice", "password": "secret"}
 
 
-@pytest.fixture(params=["descriptor", pytest.param("stdin", marks=pytest.mark.repetition)])
+@pytest.fixture(params=["descriptor", pytest.param("stdin", marks=pytest.mark.extended)])
 def pipe(request):
     """Return a function that puts a text into a pipe, and returns its path."""
     with ExitStack() as stack:

@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 PROGRAM = """
 import contextlib, sys
 from jmsish.cli.main import main
@@ -16,7 +14,6 @@ for command in ("", *"send receive browse move list purge top bind freeze topolo
 """
 
 
-@pytest.mark.slow
 def test_client_commands_import_neither_broker_nor_asyncio():
     result = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True)
     assert result.returncode == 0, result.stderr

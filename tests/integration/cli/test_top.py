@@ -33,7 +33,6 @@ def draw(screen, width=80, height=None):
     return output.getvalue().splitlines()
 
 
-@pytest.mark.slow
 def test_snapshot_when_output_is_not_a_terminal(run, tmp_path):
     with jmsish.EmbeddedBroker(store=tmp_path, config={"limits": {"max_memory": 1 << 20}}) as broker:
         broker.declare_queue("idle")
@@ -100,7 +99,6 @@ def test_watch_survives_a_restart(broker):
     assert (list(fresh.current.queues), fresh.previous, fresh.problem) == (["after"], None, None)
 
 
-@pytest.mark.slow
 def test_errors_at_the_start_end_the_command(run_failing, monkeypatch):
     assert run_failing("top", "vm://nowhere")[0] == 1
     assert run_failing("top", "vm://nowhere", "--interval", "0")[0] == 2
@@ -110,7 +108,6 @@ def test_errors_at_the_start_end_the_command(run_failing, monkeypatch):
     assert 'pip install "rich' in run_failing("top", "vm://nowhere")[1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["key", "signal"])
 def test_terminal_is_restored(broker, how):
     termios = pytest.importorskip("termios")

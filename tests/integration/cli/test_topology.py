@@ -83,7 +83,6 @@ def test_subscription_label(broker: jmsish.EmbeddedBroker, run: Run) -> None:
     assert re.search(r"temporary [0-9a-f]{8}  depth 0", output) and temporary.name not in output
 
 
-@pytest.mark.slow
 def test_output_files(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunFailing, tmp_path: Path) -> None:
     for name in ("a.svg", "a.mmd", "a.txt", "a.SVG"):
         assert run("topology", broker.url, "-o", str(tmp_path / name)) == ""
@@ -113,7 +112,6 @@ def test_output_files(broker: jmsish.EmbeddedBroker, run: Run, run_failing: RunF
     assert status == 2 and ".svg, .mmd, .txt" in line
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_svg_has_no_overlaps(seed: int) -> None:
     """Boxes do not overlap, text fits its box, and curves avoid the boxes."""

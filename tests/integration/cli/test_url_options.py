@@ -9,8 +9,6 @@ from jmsish.cli.main import main
 from tests.support.app import run_until
 from tests.support.cli.commands import bodies
 
-pytestmark = pytest.mark.slow
-
 QUEUES = "?jms.queuePrefix=staging."
 TOPICS = "?jms.topicPrefix=staging."
 BOTH = f"{QUEUES}&{TOPICS[1:]}"

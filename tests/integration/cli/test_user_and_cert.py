@@ -25,7 +25,6 @@ from tests.support.platforms import WINDOWS
 FAST_HASH = ("--iterations", "4096")
 
 
-@pytest.mark.slow
 def test_user_lifecycle(tmp_path: Path, run: Run, run_failing: RunFailing) -> None:
     path = tmp_path / "users.toml"
     file = str(path)
@@ -46,7 +45,6 @@ def test_user_lifecycle(tmp_path: Path, run: Run, run_failing: RunFailing) -> No
     assert list(parse_users(path.read_text())) == ["alice"]
 
 
-@pytest.mark.slow
 def test_password_is_utf8_in_any_locale(tmp_path: Path, run: Run, run_failing: RunFailing) -> None:
     file = str(tmp_path / "users.toml")
     run("user", "add", file, "alice", *FAST_HASH, stdin="p\u00e4ssword\r\n")  # `run` declares standard input as ASCII
@@ -71,7 +69,6 @@ def test_eof_at_password_prompt(monkeypatch: pytest.MonkeyPatch) -> None:
         ask_password(twice=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "stdin", "output"),
     [
@@ -97,7 +94,6 @@ def test_errors_leave_users_file_unchanged(
     assert path.read_text() == before
 
 
-@pytest.mark.slow
 def test_certificates_work_for_mutual_tls(tmp_path: Path, run: Run) -> None:
     certs = tmp_path / "certs"
     run("cert", str(certs), "--client", "alice")
@@ -144,7 +140,6 @@ def test_server_certificate_cannot_authenticate_client(tmp_path: Path, run: Run)
             jmsish.connect(f"amqps://localhost:{listener.port}", **options, tls_key=str(tmp_path / "server.key"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -163,7 +158,6 @@ def test_certificate_cannot_outlive_ca(tmp_path: Path, run_failing: RunFailing) 
     assert status == 1 and "ca.pem, which expires on 20" in output and "--days 3649" in output
 
 
-@pytest.mark.slow
 def test_long_host_name(tmp_path: Path, run: Run) -> None:
     host = f"{'broker-' * 8}1.{'region-' * 3}1.example"
     assert len(host) > 64
@@ -175,7 +169,6 @@ def test_long_host_name(tmp_path: Path, run: Run) -> None:
             jmsish.connect(f"amqps://127.0.0.1:{listener.port}", **options).close()
 
 
-@pytest.mark.slow
 def test_tls_arguments(tmp_path: Path, run: Run, run_failing: RunFailing) -> None:
     """Invalid or unused TLS files are errors, and an encrypted key never causes a prompt."""
     run("cert", str(tmp_path), "--client", "alice")
@@ -226,7 +219,6 @@ def test_insecure_public_listener_is_refused(run_failing: RunFailing) -> None:
     assert "no authentication" in output and "no TLS" in output and "--allow-insecure" in output
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "environment", "password"),
     [
@@ -249,7 +241,6 @@ def test_password_precedence(
     assert parse_target(url, connection_options(parsed)).password == password
 
 
-@pytest.mark.slow
 def test_passwd_does_not_restore_user_removed_at_its_prompt(
     tmp_path: Path, run: Run, run_failing: RunFailing, monkeypatch: pytest.MonkeyPatch
 ) -> None:

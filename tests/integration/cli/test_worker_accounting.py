@@ -5,7 +5,6 @@ import pytest
 from tests.support.supervised_shop import run_with_kills
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flow", [{}, {"batch_size": "shared", "concurrency": 4}], ids=["default", "shared"])
 def test_inbox_and_outbox_survive_killed_processes(broker, tmp_path, flow):
     pytest.importorskip("sqlalchemy")

@@ -30,8 +30,6 @@ def handle(body: str, context):
     context.send("out", body)
 """
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def start_busy(start, jms, tmp_path):

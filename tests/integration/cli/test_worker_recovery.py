@@ -33,7 +33,6 @@ from tests.support.supervision import (
 
 __all__ = ["jms", "start"]  # fixtures
 
-pytestmark = pytest.mark.slow
 
 # Stuck processes
 

@@ -6,8 +6,6 @@ import jmsish
 from jmsish import conformance
 from tests.support.scenarios.used_queue_scenarios import UsedQueueScenarios
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def url(broker):

@@ -1,7 +1,5 @@
 """The limit on the wait for a claim must not stay on a connection that the application shares."""
 
-import pytest
-
 from jmsish.contrib import claim_limits
 from tests.support.app import wait_for
 from tests.support.scenarios.outbox.held_claim_scenarios import (
@@ -12,7 +10,6 @@ from tests.support.scenarios.outbox.held_claim_scenarios import (
 )
 
 
-@pytest.mark.slow
 def test_connection_gets_its_lock_timeout_back_after_a_wait_in_vain(project, broker, caplog, monkeypatch):
     monkeypatch.setattr(claim_limits, "MAX_WAIT_SECONDS", 0.05)
     project.reconnect(pool_size=1, max_overflow=0, connect_args={"timeout": 77})

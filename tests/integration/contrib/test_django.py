@@ -5,7 +5,6 @@ import pytest
 from tests.support.outbox.projects import run_django_cases
 
 
-@pytest.mark.slow
 def test_cases_pass_under_pytest_django(tmp_path):
     """tests/interop/outbox runs the other cases of delayed rows too, and those of large tables."""
     selection = "not (TestDelays or TestLargeTables) or when_due or test_due_row_counts"

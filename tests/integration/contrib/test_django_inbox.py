@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 SETUP = """
 import logging, sys, threading
 import django, jmsish
@@ -59,7 +57,6 @@ with broker, worker:
 """
 
 
-@pytest.mark.slow
 def test_write_to_another_database_warns_once_and_a_closed_connection_uses_attempts(tmp_path):
     result = subprocess.run([sys.executable, "-c", SETUP + PROGRAM], cwd=tmp_path, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr
@@ -73,7 +70,6 @@ def test_write_to_another_database_warns_once_and_a_closed_connection_uses_attem
     ]
 
 
-@pytest.mark.slow
 def test_long_reader_pauses_the_message(tmp_path):
     result = subprocess.run([sys.executable, "-c", SETUP + LONG_READER], cwd=tmp_path, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr

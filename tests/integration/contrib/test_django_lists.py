@@ -6,8 +6,6 @@ import subprocess
 import sys
 from contextlib import closing, contextmanager
 
-import pytest
-
 from tests.support.app import TIMEOUT, wait_for
 from tests.support.docs.pages import ROOT
 from tests.support.scenarios.outbox.inbox_list_scenarios import replay, send
@@ -34,7 +32,6 @@ def store(names: list[str]):
 """
 
 
-@pytest.mark.slow
 def test_list_that_commits_early_and_crashes_is_dead_lettered_and_can_be_replayed(broker, tmp_path):
     (tmp_path / "settings.py").write_text(SETTINGS.format(url=broker.listen().url))
     (tmp_path / "store").mkdir()

@@ -23,7 +23,6 @@ Client(SERVER_NAME="localhost").post("/orders", {"total": 25}, content_type="app
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("preparations", "services"),
     [
@@ -62,7 +61,6 @@ def test_order_is_billed_and_sigterm_stops_cleanly(tmp_path, preparations, servi
     assert statuses == [0] * len(services)
 
 
-@pytest.mark.slow
 def test_fastapi_application_of_the_outbox_guide_bills_an_order(tmp_path):
     for name in ("fastapi", "uvicorn"):
         pytest.importorskip(name)

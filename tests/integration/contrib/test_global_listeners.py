@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 PROGRAM = """
 import threading, jmsish
 from sqlalchemy import Engine, create_engine, event
@@ -30,7 +28,6 @@ with engine.connect() as connection:
 """
 
 
-@pytest.mark.slow
 def test_first_outbox_and_message_fail_no_running_query(tmp_path):
     result = subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True)
     assert result.stdout == "7\n", result.stderr

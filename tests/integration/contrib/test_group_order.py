@@ -41,7 +41,6 @@ def test_unknown_order_is_refused(project):
         project.relay("vm://unused", order="none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0, 1e-6, 2e-6])
 def test_wait_for_an_outcome_ends_if_its_time_is_up_at_once(seconds):
     """Otherwise the relay would stall while it holds the lease."""
@@ -109,7 +108,6 @@ def test_random_refusals_lose_repeat_and_reorder_nothing(project, refusal_rate):
     assert sorted(broker.accepted, key=lambda body: body[0]) == sorted(bodies)
 
 
-@pytest.mark.slow
 def test_unconfirmed_destination_is_reported_and_holds_up_only_itself(project):
     store(project, "audit", *NUMBERS[:10])
     store(project, "orders", "a1", "a2")
@@ -123,7 +121,6 @@ def test_unconfirmed_destination_is_reported_and_holds_up_only_itself(project):
     assert len(broker.received) == 12
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("overflow", ["reject", "block"])
 @pytest.mark.parametrize("group", [None, "g"])
 def test_full_queue_holds_up_only_its_own_rows(project, broker, overflow, group):
@@ -140,7 +137,6 @@ def test_full_queue_holds_up_only_its_own_rows(project, broker, overflow, group)
     assert (received if group else sorted(received, key=int)) == bodies
 
 
-@pytest.mark.slow
 def test_slow_destination_shares_the_time_with_the_others(project, monkeypatch):
     """It never refuses and is never late, but its rows would fill every batch."""
     monkeypatch.setattr(group_sender, "SLICE_SECONDS", 0.05)
@@ -153,7 +149,6 @@ def test_slow_destination_shares_the_time_with_the_others(project, monkeypatch):
     assert broker.accepted.index("b") < 100
 
 
-@pytest.mark.slow
 def test_large_groups_go_into_transactions(project, broker, monkeypatch):
     monkeypatch.setattr(group_sender.GroupSender, "_post", None)
     project.send("orders", *NUMBERS, properties={"JMSXGroupID": "g"})
@@ -205,7 +200,6 @@ def test_connection_lost_during_a_transaction_leaves_no_rows_in_hand(project, br
     assert take_bodies(broker.url, "orders", 8) == NUMBERS[:8]
 
 
-@pytest.mark.slow
 def test_more_destinations_than_producers(project, broker, monkeypatch):
     monkeypatch.setattr(group_sender, "MAX_CACHED_PRODUCERS", 4)
     with project.transaction() as send:
@@ -271,7 +265,6 @@ def test_unconfirmed_row_is_not_repeated_when_a_row_of_another_destination_falls
     assert broker.received == ["late", "due later"]
 
 
-@pytest.mark.slow
 def test_unsendable_rows_are_set_aside(project):
     store(project, "missing", "a1", "a2", "1")
     store(project, "orders", "a3", "a" * 5000, "a4")
@@ -286,7 +279,6 @@ def test_unsendable_rows_are_set_aside(project):
     assert kinds == ["InvalidDestinationError"] * 3 + ["SendRejectedError"] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "end",
     [
@@ -306,7 +298,6 @@ def test_error_that_fails_every_send_sets_aside_only_the_row_that_causes_it(proj
     assert len(project.errors) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("refusal", ["at the attach", "of each send"])
 def test_rows_of_a_missing_destination_are_set_aside_in_batches(project, refusal):
     store(project, "missing", *NUMBERS)
@@ -342,7 +333,6 @@ def test_retry_is_not_blamed_if_another_row_ends_the_connection(project):
     assert project.sql("SELECT destination FROM jmsish_outbox") == ["queue://audit"]
 
 
-@pytest.mark.slow
 def test_neither_of_two_unconfirmed_rows_is_blamed_for_the_end_of_the_connection(project):
     closes = [TOO_LARGE] * 2  # for the first sends, and for their retries
 
@@ -374,7 +364,6 @@ def test_damaged_row_does_not_stop_a_destination_that_is_being_retried(project):
     assert (broker.accepted, len(project.errors)) == (["a1"], 1)
 
 
-@pytest.mark.slow
 def test_problem_ends_when_an_operator_deletes_the_blocked_rows(project, broker):
     broker.declare_queue("audit", max_messages=1)
     store(project, "audit", "1", "2")

@@ -62,7 +62,7 @@ BRIEF = {
 }
 
 
-@pytest.mark.parametrize("guilty", [["a1", "a2"], pytest.param(["b1", "c2"], marks=pytest.mark.slow)], ids="+".join)
+@pytest.mark.parametrize("guilty", [["a1", "a2"], ["b1", "c2"]], ids="+".join)
 @pytest.mark.parametrize("fault", LASTING)
 def test_lasting_refusal_sets_aside_only_its_own_row(project, order, fault, guilty):
     store(project, large=guilty)
@@ -72,9 +72,7 @@ def test_lasting_refusal_sets_aside_only_its_own_row(project, order, fault, guil
     check(project, order, broker.accepted, guilty, may_repeat=order == "group" and fault != "too large")
 
 
-@pytest.mark.parametrize(
-    "refused", [["a1", "a2"], pytest.param(["b1", "c1", "a5"], marks=pytest.mark.slow)], ids="+".join
-)
+@pytest.mark.parametrize("refused", [["a1", "a2"], ["b1", "c1", "a5"]], ids="+".join)
 @pytest.mark.parametrize("fault", BRIEF)
 def test_one_refusal_for_each_of_several_rows_sets_none_aside(project, monkeypatch, order, fault, refused):
     # An error that ends the connection says nothing about a row, even without a grace period.
@@ -127,7 +125,7 @@ def test_rows_that_are_due_together_keep_their_order_if_a_move_has_failed(projec
     assert broker.accepted == [*"abcd"]
 
 
-@pytest.mark.parametrize("guilty", [pytest.param(["a1"], marks=pytest.mark.slow), ["a3", "c2"]], ids="+".join)
+@pytest.mark.parametrize("guilty", [["a1"], ["a3", "c2"]], ids="+".join)
 @pytest.mark.parametrize("fault", ["large", "missing"])
 @pytest.mark.parametrize("query", ["delete_rows", "set_aside"])
 def test_failed_transaction_and_failed_query_repeat_no_row(project, monkeypatch, order, fault, guilty, query):

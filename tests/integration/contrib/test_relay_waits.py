@@ -55,7 +55,6 @@ def wait_for_renewals(project, count):
         wait_for(lambda: lease_until(project) > before)  # noqa: B023
 
 
-@pytest.mark.slow
 @both_orders
 def test_lease_is_renewed_while_a_send_waits_for_credit(project, broker, order):
     broker.declare_queue("orders", max_messages=1, overflow="block")
@@ -78,7 +77,6 @@ def test_confirmed_rows_are_deleted_while_a_later_send_waits(project):
     assert broker.received == ["a", "b", "c"]
 
 
-@pytest.mark.slow
 def test_lease_is_renewed_while_a_query_waits(project, broker, release):
     project.send("orders", "a")
     relay = project.relay(broker.url, lease=1.5, timeout=2 * TIMEOUT)
@@ -88,13 +86,11 @@ def test_lease_is_renewed_while_a_query_waits(project, broker, release):
         release.set()
 
 
-@pytest.mark.slow
 def test_lease_is_renewed_between_polls(project, broker):
     with project.relay(broker.url, lease=0.2, poll_interval=10 * TIMEOUT):
         wait_for_renewals(project, 2)
 
 
-@pytest.mark.slow
 def test_overdue_pass_is_reported(project, broker):
     broker.declare_queue("orders", max_messages=1, overflow="block")
     publish(broker, "orders", "filler")
@@ -105,7 +101,6 @@ def test_overdue_pass_is_reported(project, broker):
         wait_for(lambda: relay.health)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("query", ["has_tables", "take_lease", "read_size", "delete_rows"])
 def test_query_that_hangs_once_is_repeated_on_a_new_connection(project, broker, release, query):
     hangs = [True]
@@ -122,7 +117,6 @@ def test_query_that_hangs_once_is_repeated_on_a_new_connection(project, broker, 
     assert take_bodies(broker.url, "orders") == ["a"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("query", ["read_backlog", "expire_inbox"])
 def test_housekeeping_that_hangs_does_not_stop_the_sending(project, broker, release, query):
     is_hanging = threading.Event()
@@ -142,7 +136,6 @@ def test_housekeeping_that_hangs_does_not_stop_the_sending(project, broker, rele
         release.set()
 
 
-@pytest.mark.slow
 def test_relay_that_cannot_count_sends_but_is_not_healthy(project, broker):
     project.send("orders", "a")
     with intercept(project.relay(broker.url), "read_backlog", lambda *_: 1 / 0) as relay:
@@ -155,7 +148,6 @@ def test_relay_that_cannot_read_is_never_healthy(project, broker):
         assert "ZeroDivisionError" in relay.health.problem
 
 
-@pytest.mark.slow
 def test_stop_returns_while_the_database_hangs_and_the_relay_can_start_again(project, broker, release, caplog):
     relay = project.relay(broker.url, **SHORT_TIMEOUT | {"timeout": 0.1}, lease=0.2)
     intercept(relay, "release_lease", lambda *_: release.wait())
@@ -168,7 +160,6 @@ def test_stop_returns_while_the_database_hangs_and_the_relay_can_start_again(pro
         assert take_bodies(broker.url, "orders") == ["a"]
 
 
-@pytest.mark.slow
 @both_orders
 def test_stop_keeps_a_row_that_the_broker_never_confirms(project, order):
     project.send("orders", "a")
@@ -179,7 +170,6 @@ def test_stop_keeps_a_row_that_the_broker_never_confirms(project, order):
     assert (project.waiting, broker.received) == (1, ["a"])
 
 
-@pytest.mark.slow
 def test_stop_waits_for_the_unconfirmed_row_and_sends_no_other(project):
     """Otherwise the next relay would repeat that row."""
     project.send("orders", "a", "b")
@@ -222,7 +212,6 @@ def test_standby_sends_nothing(project, broker, order):
     assert (project.waiting, broker.declare_queue("orders").depth) == (1, 0)
 
 
-@pytest.mark.slow
 def test_login_that_takes_longer_than_the_timeout_is_used(project, broker):
     project.send("orders", "a")
     relay = project.relay(broker.url, **SHORT_TIMEOUT | {"timeout": 0.1})
@@ -230,7 +219,6 @@ def test_login_that_takes_longer_than_the_timeout_is_used(project, broker):
         assert take_bodies(broker.url, "orders") == ["a"]
 
 
-@pytest.mark.slow
 def test_login_that_hangs_does_not_hold_up_the_next(project, broker, release):
     hangs = [True]
     project.send("orders", "a")
@@ -239,7 +227,6 @@ def test_login_that_hangs_does_not_hold_up_the_next(project, broker, release):
         assert take_bodies(broker.url, "orders") == ["a"]
 
 
-@pytest.mark.slow
 def test_standby_takes_over_whatever_its_poll_interval(project, broker):
     first, second = (project.relay(broker.url, poll_interval=10 * TIMEOUT, lease=0.4) for _ in range(2))
     with first, second:
@@ -269,7 +256,6 @@ def test_hanging_calls_slow_down_new_connections(release, monkeypatch):
     assert len(opened) == 3
 
 
-@pytest.mark.slow
 def test_cancelled_entry_stops_the_relay(project, broker, release):
     is_starting = threading.Event()
     relay = intercept(project.relay(broker.url), "has_tables", lambda _: is_starting.set() or release.wait())
@@ -309,7 +295,6 @@ def test_send_that_a_router_cannot_deliver_is_neither_sent_nor_set_aside(project
     assert (router.accepted, project.errors) == (["a"], [])
 
 
-@pytest.mark.slow
 @both_orders
 def test_publication_that_a_broker_releases_counts_as_sent(project, order):
     project.send("topic://events", "a")
@@ -318,7 +303,6 @@ def test_publication_that_a_broker_releases_counts_as_sent(project, order):
     assert (broker.received, project.errors) == (["a"], [])
 
 
-@pytest.mark.slow
 @both_orders
 @pytest.mark.parametrize(
     ("condition", "max_pause", "seconds", "is_set_aside"),
@@ -420,7 +404,6 @@ def test_time_without_a_broker_does_not_count_as_a_missing_queue(project, now):
             second.declare_queue("orders").wait_for_depth(1)
 
 
-@pytest.mark.slow
 @both_orders
 @pytest.mark.parametrize(
     ("size", "closes", "is_set_aside"),
@@ -460,7 +443,6 @@ def test_failed_reconnect_does_not_count_a_decode_error_twice(project, now):
     assert project.errors == []
 
 
-@pytest.mark.slow
 @both_orders
 def test_failover_does_not_repeat_for_ever_a_row_that_ends_the_connection(project, order):
     def close_or_accept(send):

@@ -7,8 +7,6 @@ import pytest
 from tests.support.outbox.projects import AsyncSQLAlchemyProject
 from tests.support.scenarios.outbox.row_scenarios import AsyncRowScenarios, RowScenarios
 
-pytestmark = pytest.mark.slow
-
 
 class TestPlain(RowScenarios):
     pass

@@ -68,7 +68,6 @@ def test_long_reader_pauses_the_message(project, broker, create_engine):
     assert project.effects == ["a", "b"]
 
 
-@pytest.mark.slow
 def test_plain_handler_under_an_async_inbox_gets_one_warning_and_still_runs(project, broker, caplog):
     async def serve():
         engine = create_async_engine(project.engine.url.set(drivername="sqlite+aiosqlite"))
@@ -237,7 +236,6 @@ def test_autocommit_pauses_the_worker_and_records_nothing(project, broker, creat
     assert (worker.health.processed, read_keys(project)) == (0, [])
 
 
-@pytest.mark.slow
 def test_autocommit_with_an_explicit_begin_is_a_transaction(project, broker, create_engine):
     engine = create_engine(connect_args={"isolation_level": None})
     event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
@@ -356,7 +354,6 @@ def test_listeners_of_a_sessionmaker_run_once_after_the_real_commit(project, bro
     assert events == [(True, ["attempt 2"])]
 
 
-@pytest.mark.slow
 def test_write_to_another_bind_is_warned_of(project, broker, create_engine, tmp_path, caplog):
     class Elsewhere(DeclarativeBase):
         pass
@@ -396,7 +393,6 @@ def run_async(project, broker, handler, until, timeout=30.0, **options):
     return asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_handlers_own_query_timeout_is_an_attempt(project, broker):
     attempts = []
 
@@ -408,7 +404,6 @@ def test_handlers_own_query_timeout_is_an_attempt(project, broker):
     assert attempts == [1, 2]
 
 
-@pytest.mark.slow
 def test_silent_database_costs_no_attempt_under_a_time_limit(project, broker):
     async def handle(message):
         pass
@@ -419,7 +414,6 @@ def test_silent_database_costs_no_attempt_under_a_time_limit(project, broker):
     assert (health.failures, health.alive) == (0, True)
 
 
-@pytest.mark.slow
 def test_time_limit_still_cancels_the_handler(project, broker):
     async def handle(message, context):
         context.state["db"].add(Effect(name="a"))

@@ -48,7 +48,6 @@ class TestSetUps(SetUpScenarios):
     pass
 
 
-@pytest.mark.slow
 def test_replicas_that_emit_begin_themselves_create_the_tables_together(project, broker):
     """This is SQLAlchemy's recipe for transactional DDL and savepoints on SQLite."""
     metadata.drop_all(project.engine)
@@ -81,7 +80,6 @@ SESSIONS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arguments", SESSIONS.values(), ids=SESSIONS)
 def test_row_joins_the_sessions_transaction_in_the_outboxs_database(project, accounts, arguments):
     """SQLite has one writer, so a row that used a second connection would fail."""
@@ -96,7 +94,6 @@ def test_row_joins_the_sessions_transaction_in_the_outboxs_database(project, acc
     assert (project.effects, project.waiting, accounts.waiting) == (["committed"], 1, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arguments", SESSIONS.values(), ids=SESSIONS)
 def test_row_joins_an_asyncio_sessions_transaction_in_the_outboxs_database(project, accounts, arguments):
     engines = [async_engine(each) for each in (project, project, accounts)]
@@ -148,7 +145,6 @@ ROUTES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_async", [False, True])
 @pytest.mark.parametrize(("arguments", "warns"), ROUTES.values(), ids=ROUTES)
 def test_row_that_a_session_routes_to_another_database_is_warned_of_once(
@@ -201,7 +197,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 def test_asyncio_session_sends_after_the_mappers_were_cleared(project):
     """This needs a process of its own, because other tests have mapped classes."""
     url = project.engine.url.set(drivername="sqlite+aiosqlite").render_as_string()
@@ -209,7 +204,6 @@ def test_asyncio_session_sends_after_the_mappers_were_cleared(project):
     assert project.waiting == 2
 
 
-@pytest.mark.slow
 def test_two_outboxes_share_an_asyncio_session(project, accounts):
     shop_engine, accounts_engine = async_engine(project), async_engine(accounts)
     shop_outbox, accounts_outbox = Outbox(shop_engine), Outbox(accounts_engine)
@@ -224,7 +218,6 @@ def test_two_outboxes_share_an_asyncio_session(project, accounts):
     assert (project.waiting, accounts.waiting) == (2, 1)
 
 
-@pytest.mark.slow
 def test_two_event_loops_make_their_first_send_together(project, accounts, monkeypatch):
     is_mapping, has_bound = threading.Event(), threading.Event()
     map_row_class = row_writer.map_row_class
@@ -267,7 +260,6 @@ def sleeping_relay(project, broker):
         yield
 
 
-@pytest.mark.slow
 def test_each_commit_of_a_lasting_connection_wakes_the_relay(project, broker, sleeping_relay):
     with project.engine.connect() as connection:
         for body in "ab":
@@ -276,7 +268,6 @@ def test_each_commit_of_a_lasting_connection_wakes_the_relay(project, broker, sl
             assert take_bodies(broker.url, "orders") == [body]
 
 
-@pytest.mark.slow
 def test_relay_is_woken_only_when_a_slow_commit_has_ended(project, broker, sleeping_relay):
     with project.engine.begin() as connection:
         project.outbox.send(connection, "orders", "a")
@@ -284,7 +275,6 @@ def test_relay_is_woken_only_when_a_slow_commit_has_ended(project, broker, sleep
     assert take_bodies(broker.url, "orders") == ["a"]
 
 
-@pytest.mark.slow
 def test_commit_of_an_asyncio_session_wakes_the_relay(project, broker, sleeping_relay):
     async def main():
         engine = async_engine(project)
@@ -305,7 +295,6 @@ def test_sessionmaker_creates_the_handlers_session(project, broker):
     assert seen == [{"own": True}]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("create", [async_sessionmaker, sessionmaker])
 def test_sessionmaker_creates_an_asyncio_handlers_session(project, broker, create):
     engine = async_engine(project)

@@ -21,7 +21,6 @@ class TestTransactions(SQLiteTransactionScenarios):
     pass
 
 
-@pytest.mark.slow
 class TestPlain(SessionScenarios, DelayScenarios):
     pass
 
@@ -43,7 +42,6 @@ class TestQuickly:
     test_close_under_a_retry = SessionScenarios.test_close_ignores_the_error_that_middleware_is_retrying
 
 
-@pytest.mark.slow
 class TestAsyncio(AsyncSessionScenarios):
     test_commit_on_the_driver = (
         TestTransactions.test_handler_that_commits_on_the_driver_is_dead_lettered_and_can_be_replayed

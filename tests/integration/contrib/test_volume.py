@@ -13,8 +13,6 @@ from tests.support.scenarios.outbox.bulk_scenarios import BulkScenarios, read_bo
 from tests.support.scenarios.outbox.inbox_list_scenarios import insert_row, key_of, store
 from tests.support.scenarios.outbox.large_table_scenarios import FUTURE, SQLiteLargeTableScenarios, add_records
 
-pytestmark = pytest.mark.slow
-
 
 class TestPlain(SQLiteLargeTableScenarios, BulkScenarios):
     pass

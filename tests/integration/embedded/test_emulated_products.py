@@ -18,7 +18,6 @@ def open_session(profile, config=None):
             yield broker, connection.create_session()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "case"), [(name, case) for name in cases.ROUTING for case in cases.ROUTING[name]])
 def test_routing(profile, case):
     with EmbeddedBroker(profile=profile) as broker:
@@ -48,7 +47,6 @@ def test_only_activemq_commits_after_a_refused_presettled_send(profile):
         assert cases.commit_fails_after_refused_presettled_send(broker.url, Queue("missing")) == (profile != "activemq")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "target", "source"),
     [
@@ -119,7 +117,6 @@ def test_quorum_queue():
         cases.check_quorum_queue(broker.url, broker.declare_queue("orders").name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("profile", "source", "feature"),
     [

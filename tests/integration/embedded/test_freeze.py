@@ -53,7 +53,6 @@ def test_freeze_during_routing_raises(what: str) -> None:
         assert broker.queue("q").depth == 1 and bind("q") is False and not exchange.is_frozen
 
 
-@pytest.mark.slow
 def test_threads_and_loops_freeze_the_same_exchange() -> None:
     """The lock belongs to the broker and is not tied to an event loop."""
     held: list[str] = []
@@ -216,7 +215,6 @@ def test_dead_holder_is_cleaned_up() -> None:
         assert not freeze_context.ACTIVE and broker.queue("q").depth == 2
 
 
-@pytest.mark.slow
 def test_finished_freeze_is_collected() -> None:
     with broker_with_x() as broker:
         freeze = broker.exchange("x").freeze()

@@ -8,8 +8,6 @@ import pytest
 import jmsish
 from jmsish.testing import Harness, VirtualClock
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT = 30
 RETRY_SECONDS = 180
 AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}

@@ -12,7 +12,6 @@ import jmsish
 MESSAGES = 400
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 @pytest.mark.parametrize("transacted", [False, True], ids=["each", "transacted"])
 def test_each_message_arrives_once_and_in_order(transport: str, transacted: bool) -> None:

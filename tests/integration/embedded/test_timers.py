@@ -27,8 +27,6 @@ from tests.support.protocol.frames import RECEIVER, SENDER, composite
 from tests.support.protocol.raw import SocketTransport
 from tests.support.router.raw import raw_clients, text
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT = 30
 BRIEF = 0.02
 

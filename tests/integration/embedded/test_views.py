@@ -12,8 +12,6 @@ from jmsish.broker.router.node import RouterNode
 from jmsish.errors import InvalidDestinationError, JMSSecurityError, OperationTimeoutError, ResourceAllocationError
 from tests.support.app import wait_for
 
-pytestmark = pytest.mark.slow
-
 
 def stop_and_start(broker):
     broker.stop()

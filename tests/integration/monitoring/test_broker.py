@@ -61,7 +61,6 @@ def test_queue_metrics(broker, clock, url):
     assert "private" not in fetch(url, "/metrics")[1]
 
 
-@pytest.mark.slow
 def test_store_metrics(tmp_path):
     with jmsish.EmbeddedBroker(store=tmp_path) as broker, MonitoringServer("127.0.0.1:0", broker) as server:
         before = scrape(server.url)
@@ -97,7 +96,6 @@ def test_temporary_queues_add_no_series(broker, url):
     assert after["jmsish_queue_consumers", "jmsish.subscription.durable/shop/daily"] == 1
 
 
-@pytest.mark.slow
 def test_traffic_continues_during_a_scrape(broker, url, monkeypatch):
     """At each pause of the scrape, a message goes through the broker. That would deadlock under the broker's lock."""
     for number in range(250):

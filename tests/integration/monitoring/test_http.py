@@ -97,7 +97,6 @@ def cost_of_scrape(queues):
     return next(calls), size
 
 
-@pytest.mark.slow
 def test_scrape_grows_linearly_with_the_queues():
     for small, large in zip(cost_of_scrape(100), cost_of_scrape(500), strict=True):
         assert large < 5 * small

@@ -24,7 +24,6 @@ def engine(tmp_path):
     engine.dispose()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_server_late", [False, True])
 def test_first_scrape_fails_no_handler_and_frees_a_gauges_connection(engine, is_server_late):
     is_checking_out, has_scraped = threading.Event(), threading.Event()

@@ -107,7 +107,6 @@ def test_stuck_collector_costs_one_thread_and_hides_nothing_else(add_gauge, monk
         wait_for(lambda: not any(thread.is_alive() for thread in threads))
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
 def test_forked_process_gets_a_thread_of_its_own():
     program = """if True:

@@ -45,7 +45,6 @@ def test_malformed_request_is_refused_quietly(server, capfd):
     assert capfd.readouterr().err == ""
 
 
-@pytest.mark.slow
 def test_slow_clients_are_displaced(server, broker, monkeypatch):
     monkeypatch.setattr(http._Handler, "timeout", None)
     with ExitStack() as stack:
@@ -116,7 +115,6 @@ def test_port_is_exclusive_until_closed(server):
         assert probes(again.url) == (200, 200)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "series"),
     [(("broker", "--port", "0"), "jmsish_broker_connections"), (("worker", "billing"), "jmsish_worker_ready")],

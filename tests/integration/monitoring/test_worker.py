@@ -37,7 +37,6 @@ def create_worker(broker, api=jmsish, **options):
     return worker
 
 
-@pytest.mark.slow
 def test_worker_without_its_broker_is_alive_but_not_ready(broker):
     worker = create_worker(broker)
     with MonitoringServer("127.0.0.1:0", worker) as server:
@@ -51,7 +50,6 @@ def test_worker_without_its_broker_is_alive_but_not_ready(broker):
             wait_for(lambda: probes(server.url) == (200, 200))
 
 
-@pytest.mark.slow
 def test_overdue_handler_fails_liveness_and_names_its_message(broker):
     worker, release, ids = jmsish.Worker(broker.url), threading.Event(), []
 
@@ -78,7 +76,6 @@ def test_overdue_handler_fails_liveness_and_names_its_message(broker):
     assert (list(documented), list(documented["listeners"][0])) == (list(state["workers"][0]), list(listener))
 
 
-@pytest.mark.slow
 def test_paused_worker_shows_its_message_but_not_the_body_or_error_text(broker):
     worker, ids = jmsish.Worker(broker.url), []
 
@@ -99,7 +96,6 @@ def test_paused_worker_shows_its_message_but_not_the_body_or_error_text(broker):
     assert not re.search("hunter2|4111-1111", pages)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["sync", "aio"])
 def test_prometheus_opentelemetry_and_health_agree(broker, api):
     reader = InMemoryMetricReader()
@@ -126,7 +122,6 @@ def test_prometheus_opentelemetry_and_health_agree(broker, api):
         assert [point.value for point in points[name]] == [0]
 
 
-@pytest.mark.slow
 def test_workers_with_the_same_listener_share_its_series(broker):
     workers = create_worker(broker), create_worker(broker)
     with MonitoringServer("127.0.0.1:0", *workers) as server, workers[0], workers[1]:

@@ -19,7 +19,6 @@ async def connect_instrumented(api: Api, recorder: Recorder, **options: Any) -> 
     return await api.connect(tracing=recorder.telemetry, **options)
 
 
-@pytest.mark.slow
 async def test_messages_are_counted_by_destination(api: Api, recorder: Recorder) -> None:
     session = await (await connect_instrumented(api, recorder)).create_session()
     producer, other = await session.create_producer(ORDERS), await session.create_producer(Queue("other"))
@@ -105,7 +104,6 @@ async def test_listener_is_timed_and_counted_once(api: Api, recorder: Recorder) 
     assert recorder.total("messaging.client.consumed.messages") == 1
 
 
-@pytest.mark.slow
 async def test_redelivered_messages_are_counted(api: Api, recorder: Recorder) -> None:
     session = await (await connect_instrumented(api, recorder)).create_session(transacted=True)
     await (await session.create_producer(ORDERS)).send("one")
@@ -129,7 +127,6 @@ async def test_broker_rollback_is_counted(api: Api, recorder: Recorder) -> None:
     assert recorder.total("jmsish.client.rolled_back.transactions", jmsish__by="broker") == 1
 
 
-@pytest.mark.slow
 async def test_in_doubt_operations_are_counted(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     telemetry, core = recorder.telemetry, connection._core
@@ -147,7 +144,6 @@ async def test_in_doubt_operations_are_counted(api: Api, recorder: Recorder) -> 
     assert recorder.total("jmsish.client.in_doubt.operations", messaging__operation__name="send") == 1
 
 
-@pytest.mark.slow
 async def test_reconnect_is_counted_and_stays_instrumented(api: Api, recorder: Recorder) -> None:
     failover = FailoverClient(api)
     connection = await failover.connect(tracing=recorder.telemetry)
@@ -171,7 +167,6 @@ async def test_reconnect_is_counted_and_stays_instrumented(api: Api, recorder: R
     assert len(recorder.spans("receive orders")) == 2
 
 
-@pytest.mark.slow
 async def test_prefetched_messages_are_observed(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder, prefetch=5)
     session = await connection.create_session()
@@ -189,7 +184,6 @@ async def test_prefetched_messages_are_observed(api: Api, recorder: Recorder) ->
     assert recorder.total(depth) == 0
 
 
-@pytest.mark.slow
 async def test_every_acknowledge_mode_is_counted(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     for mode in (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL):
@@ -201,7 +195,6 @@ async def test_every_acknowledge_mode_is_counted(api: Api, recorder: Recorder) -
     assert recorder.total("messaging.client.consumed.messages") == 4
 
 
-@pytest.mark.slow
 async def test_lost_unacknowledged_deliveries_are_counted(api: Api, recorder: Recorder) -> None:
     failover = FailoverClient(api)
     connection = await failover.connect(tracing=recorder.telemetry)

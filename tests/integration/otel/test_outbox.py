@@ -32,7 +32,6 @@ def origin_of(message):
     return trace.get_current_span(sent).get_span_context().trace_id, baggage.get_baggage("tenant", sent)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("inject", ["annotations", "properties"])
 @pytest.mark.parametrize("relay_tracing", [None, False], ids=["instrumented relay", "plain relay"])
 def test_message_carries_the_context_of_its_send(project, broker, recorder, inject, relay_tracing):
@@ -49,7 +48,6 @@ def test_message_carries_the_context_of_its_send(project, broker, recorder, inje
         assert {"traceparent" in message.properties for message in messages} == {inject == "properties"}
 
 
-@pytest.mark.slow
 def test_relays_span_is_a_child_of_the_applications(project, broker, recorder):
     otel.instrument(tracer_provider=recorder.tracers)
     with request(recorder) as span:
@@ -76,7 +74,6 @@ def test_nothing_is_stored_without_instrumentation(project, recorder):
     assert b"acme" not in project.stored_rows()[0].message
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("inject", ["annotations", "properties"])
 def test_rows_of_different_traces_share_the_fast_path(project, broker, recorder, monkeypatch, inject):
     otel.instrument(tracer_provider=recorder.tracers, inject=inject)

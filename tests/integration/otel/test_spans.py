@@ -23,7 +23,6 @@ async def connect_instrumented(api: Api, recorder: Recorder, **options: Any) -> 
     return await api.connect(tracing=recorder.telemetry, **options)
 
 
-@pytest.mark.slow
 async def test_send_span_attributes(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -50,7 +49,6 @@ async def test_send_span_attributes(api: Api, recorder: Recorder) -> None:
     }
 
 
-@pytest.mark.slow
 async def test_receive_span_links_to_send_span(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -65,7 +63,6 @@ async def test_receive_span_links_to_send_span(api: Api, recorder: Recorder) -> 
     assert received.start_time < received.end_time
 
 
-@pytest.mark.slow
 async def test_context_is_sent_in_annotations(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -88,7 +85,6 @@ async def test_send_span_is_child_of_current_span(api: Api, recorder: Recorder) 
     assert recorder.span("send orders").parent.span_id == request.get_span_context().span_id
 
 
-@pytest.mark.slow
 async def test_tracestate_is_propagated(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -102,7 +98,6 @@ async def test_tracestate_is_propagated(api: Api, recorder: Recorder) -> None:
     assert link.context.trace_state.get("vendor") == "value" and link.context.trace_id == 7
 
 
-@pytest.mark.slow
 async def test_listener_runs_in_process_span(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session, others = await connection.create_session(), await connection.create_session()
@@ -123,7 +118,6 @@ async def test_listener_runs_in_process_span(api: Api, recorder: Recorder) -> No
     assert consumer.listener is not None and not type(consumer.listener).__name__.startswith("Traced")
 
 
-@pytest.mark.slow
 async def test_listener_error_sets_span_status(api: Api, recorder: Recorder, caplog: Any) -> None:
     connection = await connect_instrumented(api, recorder)
     session, others = await connection.create_session(), await connection.create_session()
@@ -145,7 +139,6 @@ async def test_listener_error_sets_span_status(api: Api, recorder: Recorder, cap
     assert recorder.total("jmsish.client.redelivered.messages") == 1
 
 
-@pytest.mark.slow
 async def test_process_creates_span_for_received_message(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -170,7 +163,6 @@ async def test_process_ignores_uninstrumented_message(api: Api, recorder: Record
     assert recorder.spans() == []
 
 
-@pytest.mark.slow
 async def test_settlement_spans(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session(acknowledge_mode=AcknowledgeMode.INDIVIDUAL)
@@ -187,7 +179,6 @@ async def test_settlement_spans(api: Api, recorder: Recorder) -> None:
     assert message.delivery_count == 1
 
 
-@pytest.mark.slow
 async def test_acknowledge_span_links_to_send_span(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     for mode in (AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL):
@@ -231,7 +222,6 @@ async def test_empty_receive_creates_no_span(api: Api, recorder: Recorder) -> No
     assert recorder.spans() == []
 
 
-@pytest.mark.slow
 async def test_every_receive_method_creates_one_span(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -258,7 +248,6 @@ async def test_completion_runs_in_send_span(api: Api, recorder: Recorder) -> Non
     assert current == [recorder.span("send orders").context.span_id]
 
 
-@pytest.mark.slow
 async def test_streamed_message_carries_context(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -268,7 +257,6 @@ async def test_streamed_message_carries_context(api: Api, recorder: Recorder) ->
     assert recorder.span("receive orders").links[0].context.span_id == recorder.span("send orders").context.span_id
 
 
-@pytest.mark.slow
 async def test_simplified_api_is_instrumented(api: Api, recorder: Recorder) -> None:
     context = await open_context(api, AcknowledgeMode.AUTO, tracing=recorder.telemetry)
     await (await context.create_producer()).send(ORDERS, "one")
@@ -276,7 +264,6 @@ async def test_simplified_api_is_instrumented(api: Api, recorder: Recorder) -> N
     assert recorder.span("receive orders").links[0].context.span_id == recorder.span("send orders").context.span_id
 
 
-@pytest.mark.slow
 async def test_subscription_and_temporary_attributes(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -292,7 +279,6 @@ async def test_subscription_and_temporary_attributes(api: Api, recorder: Recorde
     assert sent.attributes["messaging.destination.name"] == answers.name
 
 
-@pytest.mark.slow
 async def test_spans_omit_body_and_properties(api: Api, recorder: Recorder) -> None:
     connection = await connect_instrumented(api, recorder)
     session = await connection.create_session()
@@ -302,7 +288,6 @@ async def test_spans_omit_body_and_properties(api: Api, recorder: Recorder) -> N
     assert "a body" not in exported and "a property" not in exported and "secret" not in exported
 
 
-@pytest.mark.slow
 async def test_global_instrumentation_and_opt_out(api: Api, recorder: Recorder) -> None:
     otel.instrument(tracer_provider=recorder.tracers, meter_provider=recorder.meters)
     try:

@@ -10,8 +10,6 @@ import jmsish
 from jmsish import otel
 from tests.support.app import run_until
 
-pytestmark = pytest.mark.slow
-
 SENT = "messaging.client.sent.messages"
 
 
@@ -29,7 +27,7 @@ def test_second_telemetry_of_a_provider_keeps_the_metrics(recorder):
         assert len(recorder.points("jmsish.client.prefetched.messages")) == 1
 
 
-@pytest.mark.repetition
+@pytest.mark.extended
 def test_global_provider_may_be_set_between_two_calls():
     program = """
 import jmsish, jmsish.otel

@@ -5,8 +5,6 @@ import pytest
 from tests.support.docs.pages import PYTEST, run_python
 from tests.support.engine.markers import needs_proton
 
-pytestmark = pytest.mark.slow
-
 PREAMBLE = """
 import asyncio
 import sys

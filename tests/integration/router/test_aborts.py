@@ -29,7 +29,6 @@ def abandon(sender: RawClient, how: str) -> None:
         sender.transport.drop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["cut", "detach", "end", "close", "abort"])
 @pytest.mark.parametrize("topology", ["INT.A", "INT.A-INT.B", "EA1-INT.A-INT.B-EB1"])
 def test_truncated_message_is_aborted_at_receiver(transport: str, topology: str, how: str) -> None:
@@ -56,7 +55,6 @@ def test_truncated_message_is_aborted_at_receiver(transport: str, topology: str,
             assert survivor.outcome_of(1) == "accepted"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["cut", "detach", "end", "close", "abort"])
 @pytest.mark.parametrize("topology", ["INT.A", "EA1-INT.A"])
 def test_truncated_message_is_dropped_on_link_route(transport: str, topology: str, how: str) -> None:
@@ -83,7 +81,6 @@ def test_truncated_message_is_dropped_on_link_route(transport: str, topology: st
             assert broker.queue("orders").depth == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["cut", "abort"])
 def test_truncated_multicast_is_aborted_everywhere(transport: str, how: str) -> None:
     with RouterNetwork("EA1-INT.A-INT.B-EB1", transport=transport, multicast=["news"]) as network:

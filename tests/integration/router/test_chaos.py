@@ -7,7 +7,6 @@ import pytest
 from tests.support.router.chaos import run_campaign
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_router_crashes_cause_no_silent_loss(transport: str) -> None:
     run_campaign(transport, seed=9, kills=6)

@@ -12,7 +12,6 @@ MEDIUM = "m" * 40_000
 LARGE = "x" * 2_000_000
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("topology", ["INT.A-INT.B", "INT.A-INT.C-INT.B"])
 def test_large_multicast_messages_can_cross(topology: str) -> None:
     network = Network(topology, multicast=("news",))

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
-
 import jmsish
 from jmsish.testing import RouterNetwork
 from tests.support.router.raw import TIMEOUT
 
 
-@pytest.mark.slow
 def test_session_closes_after_a_half_written_message_is_released() -> None:
     errors: list[jmsish.JMSError | None] = []
     orders = jmsish.Queue("orders")

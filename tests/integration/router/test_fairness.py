@@ -34,7 +34,6 @@ def forwarded(network: Network) -> int:
     return address.deliveries_out
 
 
-@pytest.mark.slow
 def test_step_forwards_bounded_batch(crowded: tuple[Network, Any, list[Any]]) -> None:
     network, receiver, _ = crowded
     node = network["INT.A"]
@@ -50,7 +49,6 @@ def test_step_forwards_bounded_batch(crowded: tuple[Network, Any, list[Any]]) ->
     assert len(receiver.arrived) == SENDERS * EACH
 
 
-@pytest.mark.slow
 def test_senders_share_step_evenly(crowded: tuple[Network, Any, list[Any]]) -> None:
     network, receiver, _ = crowded
     network.ready.update(network["INT.A"].step())
@@ -60,7 +58,6 @@ def test_senders_share_step_evenly(crowded: tuple[Network, Any, list[Any]]) -> N
     assert min(counts) >= MESSAGES_PER_STEP // SENDERS and max(counts) - min(counts) <= 1
 
 
-@pytest.mark.slow
 def test_other_address_is_not_starved(crowded: tuple[Network, Any, list[Any]]) -> None:
     network, busy, senders = crowded
     node = network["INT.A"]
@@ -86,7 +83,6 @@ def test_other_address_is_not_starved(crowded: tuple[Network, Any, list[Any]]) -
     assert node.unfinished
 
 
-@pytest.mark.slow
 def test_drain_waits_for_all_batches(crowded: tuple[Network, Any, list[Any]]) -> None:
     network, receiver, _ = crowded
     receiver.flow(5000, drain=True)

@@ -67,7 +67,6 @@ def test_duplicate_id_is_refused(net: Network, router: str) -> None:
     assert router in fake.close_reason and len(net["INT.A"].neighbours) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("router", ["", "a/b", "a\nb", "x" * 128, 7])
 def test_invalid_id_is_refused(net: Network, router: Any) -> None:
     properties = {**identity_properties("x", "interior")}
@@ -99,7 +98,6 @@ def test_edge_reconnects_after_impostor_leaves(net: Network) -> None:
 # Routing updates.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keys", "reason"),
     [
@@ -127,7 +125,6 @@ def test_update_revealing_loop_closes_connection(net: Network) -> None:
     assert "loop" in fake.close_reason
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "data",
     [
@@ -197,7 +194,6 @@ def test_oversized_update_closes_connection(net: Network) -> None:
     assert "message-size-exceeded" in fake.close_reason
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("router", ["INT.X", "EX"])
 def test_key_limit_closes_connection(net: Network, monkeypatch: pytest.MonkeyPatch, router: str) -> None:
     assert EDGE_KEYS_LIMIT * 100 <= KEYS_LIMIT <= 1_000_000  # a few hundred bytes each
@@ -211,7 +207,6 @@ def test_key_limit_closes_connection(net: Network, monkeypatch: pytest.MonkeyPat
     assert net["INT.A"].routing_table._counts.keys() == set(net["INT.A"].neighbours)
 
 
-@pytest.mark.slow
 def test_large_table_is_split_across_updates(net: Network) -> None:
     fake = FakeNeighbour(net, "INT.A")
     fake.advertise({f"Ax{number}": 0 for number in range(3000)})
@@ -279,7 +274,6 @@ class LinkState:
     detached = False
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("requested", [7, [], ["a"], ["a", "b", "c", 4], {"a": 1}])
 def test_malformed_route_is_refused(net: Network, requested: Any) -> None:
     fake = FakeNeighbour(net, "INT.A", router="EX")
@@ -352,7 +346,6 @@ def test_stalled_neighbour_blocks_only_its_senders(net: Network) -> None:
     assert not net["EA1"].reaches("stuck")
 
 
-@pytest.mark.slow
 def test_updates_to_stalled_neighbour_are_bounded(net: Network) -> None:
     other = FakeNeighbour(net, "INT.B", router="INT.Y")
     stalled = FakeNeighbour(net, "INT.A", router="INT.X")

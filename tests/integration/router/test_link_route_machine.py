@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -491,7 +490,7 @@ def identity_of(delivery: Any) -> int:
     return int(body.partition(":")[0])
 
 
-TestLinkRouting = pytest.mark.slow(LinkRouting.TestCase)
+TestLinkRouting = LinkRouting.TestCase
 TestLinkRouting.settings = settings(
     settings.default, stateful_step_count=30, max_examples=max(settings.default.max_examples // 3, 50)
 )

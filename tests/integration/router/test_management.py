@@ -81,7 +81,6 @@ def test_invalid_request_is_explained(
     assert got == status and expected in description
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", ["router", "neighbour", "join", "address", "link_route", "connector", "connection", "link"]
 )
@@ -97,7 +96,6 @@ def test_listed_entities_can_be_read_by_identity(admin: ManagementClient) -> Non
             assert status == 200 and read["identity"] == row["identity"] and read["type"] == kind
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("back", ["back", "mobile", "nowhere"])
 def test_request_on_anonymous_link(net: Network, back: str) -> None:
     peer = net.connect("INT.A")
@@ -144,7 +142,6 @@ def test_reply_to_dynamic_node(net: Network) -> None:
     assert net["EA1"].reaches(address)
 
 
-@pytest.mark.slow
 def test_unroutable_reply_is_dropped_and_credit_restored(net: Network) -> None:
     sender = net.connect("EA1").sender("$management")
     credit = sender.link.credit
@@ -155,7 +152,6 @@ def test_unroutable_reply_is_dropped_and_credit_restored(net: Network) -> None:
     assert sender.link.credit > 0
 
 
-@pytest.mark.slow
 def test_unread_replies_limit_request_credit(net: Network) -> None:
     peer = net.connect("EA1")
     sender = peer.sender("$management")

@@ -39,7 +39,6 @@ def test_address_is_removed_with_last_receiver(net: Network) -> None:
     assert not net["EA1"].reaches("orders")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("receiving", ["EA1", "INT.A", "INT.B", "EB1"])
 @pytest.mark.parametrize("sending", ["EA1", "INT.A", "INT.B", "EB1"])
 @pytest.mark.parametrize("size", [10, BIG])
@@ -53,7 +52,6 @@ def test_delivery_between_every_pair_of_routers(net: Network, sending: str, rece
     assert outcomes == [[ACCEPTED], [ACCEPTED], [ACCEPTED]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("state", [ACCEPTED, REJECTED, RELEASED, MODIFIED_FAILED])
 @pytest.mark.parametrize("size", [10, BIG])
 def test_outcome_reaches_sender(net: Network, state: Any, size: int) -> None:
@@ -106,7 +104,6 @@ def test_partial_message_is_released_on_receiver_loss(net: Network) -> None:
     assert outcomes == [ACCEPTED]
 
 
-@pytest.mark.slow
 def test_pre_settled_stays_pre_settled(net: Network) -> None:
     receiver = net.connect("EB1").receiver("orders", credit=500)
     sender = net.connect("EA1").sender("orders")
@@ -208,7 +205,6 @@ def test_multicast_buffers_for_slow_receiver() -> None:
     assert bodies(slow.arrived) == list(map(str, range(50)))
 
 
-@pytest.mark.slow
 def test_abort_is_forwarded(net: Network) -> None:
     receiver = net.connect("EB1").receiver("orders", credit=10)
     sender = net.connect("EA1").sender("orders")
@@ -238,7 +234,6 @@ def test_lost_sender_aborts_partial_message(net: Network) -> None:
     assert bodies(receiver.arrived) == ["after"]
 
 
-@pytest.mark.slow
 def test_mixed_sizes_keep_order(net: Network) -> None:
     receiver = net.connect("EB1").receiver("orders", credit=300)
     sender = net.connect("EA1").sender("orders")

@@ -120,7 +120,6 @@ def test_route_loss_during_attach_releases_message() -> None:
     assert outcomes == [RELEASED]
 
 
-@pytest.mark.slow
 def test_presettled_message_is_dropped_with_stalled_receiver() -> None:
     network = Network("INT.A-INT.B")
     receiver = network.connect("INT.B", incoming_window=2).receiver("orders", credit=1)

@@ -155,7 +155,6 @@ def with_queued_post(*later: str) -> Scenario:
     return scenario
 
 
-@pytest.mark.slow
 def test_post_before_client_detach_commits() -> None:
     scenario = Scenario()
     scenario.post(settled=True, run=False)

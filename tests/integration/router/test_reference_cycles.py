@@ -13,7 +13,6 @@ COUNT = 20
 LARGE = "x" * 40_000
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("uncollected")
 @pytest.mark.parametrize("body", ["small", LARGE])
 @pytest.mark.parametrize("settled", [False, True])
@@ -58,7 +57,6 @@ def live_objects() -> Counter[str]:
     return Counter(kind.__qualname__ for kind in kinds if kind.__module__.startswith("jmsish.broker"))
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("uncollected")
 @pytest.mark.parametrize("end", ["close", "cut", "killed by the router"])
 @pytest.mark.parametrize("settles", [True, False])

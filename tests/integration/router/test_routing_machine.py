@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -350,7 +349,7 @@ def bodies_of(delivery: Any) -> str:
     return body
 
 
-TestRouting = pytest.mark.slow(Routing.TestCase)
+TestRouting = Routing.TestCase
 TestRouting.settings = settings(
     settings.default, stateful_step_count=30, max_examples=max(settings.default.max_examples // 3, 50)
 )

@@ -99,7 +99,6 @@ class Tree:
         return None
 
 
-@pytest.mark.slow
 @settings(max_examples=examples(60))
 @given(
     st.lists(st.integers(0, 9), max_size=8),

@@ -58,7 +58,6 @@ def stream(sender: Sender, receiver: Receiver, count: int = MANY) -> None:
     assert outcomes == [[ACCEPTED]] * count
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stall", STALLS)
 def test_other_address_is_unaffected(stall: Any) -> None:
     network = Network(TOPOLOGY)
@@ -92,7 +91,6 @@ def test_routing_updates_are_unaffected(stall: Any) -> None:
     assert network["INT.A"].reaches("new")
 
 
-@pytest.mark.slow
 def test_other_link_in_session_is_unaffected() -> None:
     """The client uses shared windows, as the jmsish client does."""
     network = Network("EA1-INT.A-INT.B-EB1")
@@ -109,7 +107,6 @@ def test_other_link_in_session_is_unaffected() -> None:
     assert outcomes == [[ACCEPTED]]
 
 
-@pytest.mark.slow
 def test_anonymous_link_is_not_blocked() -> None:
     """All addresses share the link's credit, so stalled messages use up only part of it."""
     network = Network(TOPOLOGY)
@@ -129,7 +126,6 @@ def properties_to(address: str) -> bytes:
     return encode_described(0x73, encode_list((b"\x40", b"\x40", encode_string(address))))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reads", ["no credit", "mid-message"])
 def test_other_link_route_client_is_unaffected(reads: str) -> None:
     """Each client session gets its own session between the routers."""
@@ -142,7 +138,6 @@ def test_other_link_route_client_is_unaffected(reads: str) -> None:
     stream(client.sender("work.quick"), client.receiver("work.quick", credit=200))
 
 
-@pytest.mark.slow
 def test_other_routed_link_in_session_is_unaffected() -> None:
     """Shared windows extend all the way to the broker."""
     network = Network(TOPOLOGY, routes={"work.": ("INT.B", "store")})

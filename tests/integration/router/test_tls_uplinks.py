@@ -51,7 +51,6 @@ def routers() -> tuple[EmbeddedBroker, EmbeddedBroker]:
     return interior, EmbeddedBroker(config={"router": {"id": "EA1", "mode": "edge"}})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("trusted", "host", "reason"),
     [
@@ -85,7 +84,6 @@ def test_valid_certificate_connects(tmp_path: object, monkeypatch: pytest.Monkey
         edge.router.wait_for_routers("INT.A", "EA1", timeout=TIMEOUT)
 
 
-@pytest.mark.slow
 def test_plaintext_listener_is_reported(warnings: Warnings) -> None:
     interior, edge = routers()
     with interior, edge:

@@ -25,7 +25,6 @@ def cut_off(network):
     wait_until(lambda: not network["EA1"].router.link_routes, "the edge to forget the link route")
 
 
-@pytest.mark.slow
 def test_an_output_is_committed_once_if_the_path_fails_during_the_handler(broker, network):
     worker, reached, resume = jmsish.Worker(network["EA1"].url), threading.Event(), threading.Event()
 
@@ -47,7 +46,6 @@ def test_an_output_is_committed_once_if_the_path_fails_during_the_handler(broker
     assert broker.queue("work.out").depth == 1
 
 
-@pytest.mark.slow
 def test_a_transacted_consumer_outlives_the_outage(broker, network):
     with jmsish.connect(network["EA1"].url) as connection:
         session = connection.create_session(transacted=True)
@@ -79,7 +77,6 @@ def test_a_new_worker_runs_after_the_last_link_route_has_gone(network):
     assert bodies == ["order"]
 
 
-@pytest.mark.slow
 def test_a_worker_that_starts_during_the_outage_uses_transactions_afterwards(broker, network):
     cut_off(network)
     worker = jmsish.Worker(network["EA1"].url)

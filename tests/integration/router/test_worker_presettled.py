@@ -27,7 +27,6 @@ def count_discards(caplog):
     return sum(record.args[0] for record in caplog.records if "sent at most once" in record.msg)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["sync", "aio"])
 @pytest.mark.parametrize("profile", [None, "solace"], ids=["transacted", "acknowledged"])
 def test_worker_retries_dead_letters_and_forwards_them(broker, url, send, api, profile, caplog):

@@ -131,7 +131,6 @@ def is_closed_by_broker(client: Client, broker: EmbeddedBroker) -> None:
 ENDS = [closes, disconnects, resets, sends_nothing, sends_http, is_closed_by_broker]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("end", ENDS, ids=lambda end: end.__name__)
 @pytest.mark.parametrize("transport", TRANSPORTS[1:])
 def test_socket_connection_is_freed(

@@ -32,7 +32,6 @@ if (os if sys.argv[3] == "with hooks" else ctypes.PyDLL(None)).fork():
 """
 
 
-@pytest.mark.slow
 def test_lost_threaded_connection_is_freed():
     with jmsish.EmbeddedBroker() as broker:
         connection = jmsish.connect(broker.url)
@@ -56,7 +55,6 @@ async def test_lost_asyncio_connection_is_freed():
     assert count_alive(references) == 0
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="calls fork in the C library")
 @pytest.mark.parametrize("api", ["sync", "aio"])
 @pytest.mark.parametrize("fork", ["with hooks", "without hooks"])

@@ -80,7 +80,6 @@ def held_by_other_thread(*locks: Any) -> ExitStack:
     return stack
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_child_close_does_not_affect_parent(transport: str) -> None:
     with jmsish.EmbeddedBroker() as broker, connect_over(broker, transport) as connection:
@@ -110,7 +109,6 @@ def run_with_connection(runtime, url, scenario, **options):
         run_on(runtime, connect_and_use())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp", "tls"])
 @pytest.mark.parametrize("runtime", ["threads", *LOOPS])
 def test_connection_works_only_in_the_parent(runtime, transport, broker):
@@ -142,7 +140,6 @@ def test_connection_works_only_in_the_parent(runtime, transport, broker):
     run_with_connection(runtime, url, scenario, **({"ssl_context": client_context()} if transport == "tls" else {}))
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not os.path.isdir("/proc/self/fd"), reason="reads /proc")
 @pytest.mark.parametrize("runtime", ["threads", *LOOPS])
 def test_child_does_not_keep_a_connection_open(runtime, broker):
@@ -166,7 +163,6 @@ def test_child_does_not_keep_a_connection_open(runtime, broker):
     run_with_connection(runtime, broker.listen().url, scenario)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", TRANSPORTS)
 def test_child_ignores_held_connection_locks(transport: str) -> None:
     with jmsish.EmbeddedBroker() as broker, connect_over(broker, transport) as connection:
@@ -179,7 +175,6 @@ def test_child_ignores_held_connection_locks(transport: str) -> None:
             in_child(connection.close)
 
 
-@pytest.mark.slow
 def test_child_does_not_run_the_parent_broker() -> None:
     """Otherwise it would redeliver the parent's unsettled messages over the inherited sockets."""
     with jmsish.EmbeddedBroker() as broker:
@@ -197,7 +192,6 @@ def test_child_does_not_run_the_parent_broker() -> None:
             assert competitor.receive_no_wait() is None
 
 
-@pytest.mark.slow
 def test_child_can_reuse_the_broker_name() -> None:
     with jmsish.EmbeddedBroker("one") as broker:
         listener = broker.listen()
@@ -221,7 +215,6 @@ def test_child_can_reuse_the_broker_name() -> None:
             assert connection.create_session().create_consumer(QUEUE).receive_no_wait() is None
 
 
-@pytest.mark.slow
 def test_child_ignores_held_broker_locks() -> None:
     with jmsish.EmbeddedBroker() as broker, jmsish.connect(broker.url) as connection:
         broker.listen()
@@ -268,7 +261,6 @@ def test_child_does_not_keep_parent_sockets_open() -> None:
         peer.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_child_does_not_wait_for_parent_callbacks(transport: str) -> None:
     barrier, resume = threading.Barrier(3), threading.Event()

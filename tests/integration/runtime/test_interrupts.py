@@ -110,7 +110,6 @@ def test_connect_during_the_name_lookup(monkeypatch, silent_url):
             jmsish.connect(silent_url)
 
 
-@pytest.mark.slow
 def test_connect_during_the_tls_handshake(silent_url):
     with interrupted_in("start_layer"):
         jmsish.connect(silent_url.replace("amqp", "amqps"), connect_timeout=FOREVER)

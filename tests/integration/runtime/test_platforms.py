@@ -80,7 +80,6 @@ def test_close_from_a_signal_handler_under_green_threads(library, broker):
     assert "Traceback" not in run_program(PATCHES[library], program, args=[broker.listen().url]).stderr
 
 
-@pytest.mark.slow
 def test_client_and_broker_without_posix(tls):
     with_asyncio = "asyncio.run(portable_scenarios.round_trip(sys.argv[1], tls_ca=sys.argv[2]))"
     assert (
@@ -89,7 +88,6 @@ def test_client_and_broker_without_posix(tls):
     )
 
 
-@pytest.mark.slow
 def test_command_line_without_posix(broker, tmp_path):
     commands = """
         import io
@@ -125,7 +123,6 @@ def test_socket_limit_rejects_only_the_new_connection(broker, monkeypatch):
         transactions(connection)
 
 
-@pytest.mark.slow
 def test_broker_command_without_posix():
     source = textwrap.dedent(HIDE_POSIX) + "from jmsish.cli.main import main; sys.exit(main(['broker', '--port', '0']))"
     with PythonProcess(["-c", source], stdout=subprocess.PIPE, text=True) as process:

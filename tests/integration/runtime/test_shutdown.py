@@ -55,7 +55,6 @@ def fill(broker, name, count):
             producer.send(str(number))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_exit_flushes_but_does_not_commit(broker, ending):
     if ending in ("gevent", "eventlet", "uvloop") and find_spec(ending) is None:
@@ -69,7 +68,6 @@ def test_exit_flushes_but_does_not_commit(broker, ending):
     assert "Traceback" not in log and "could not be flushed" not in log
 
 
-@pytest.mark.slow
 def test_exit_lets_a_running_listener_finish(broker):
     fill(broker, "work", 1)
     program = """
@@ -82,7 +80,6 @@ def test_exit_lets_a_running_listener_finish(broker):
     assert broker.queue("work").depth == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["sync", "aio"])
 def test_exit_warns_when_the_broker_is_silent(api):
     program = """
@@ -106,7 +103,6 @@ def test_exit_warns_when_the_broker_is_silent(api):
     assert "up to 1 unconfirmed" in log
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("method", ["create_session", "start", "stop"])
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_connection_from_an_ended_loop_names_the_loop(method):
@@ -122,7 +118,6 @@ def test_connection_from_an_ended_loop_names_the_loop(method):
     gc.collect()
 
 
-@pytest.mark.slow
 def test_exit_with_an_embedded_broker_is_quiet():
     program = """
         broker = jmsish.EmbeddedBroker(); broker.start()
@@ -152,7 +147,6 @@ def test_broker_can_be_stopped_by_a_finalizer_at_exit(tmp_path):
         assert broker.queue("orders").depth == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_close_from_a_signal_handler_ends_receive(transport):
     program = """

@@ -14,8 +14,6 @@ import pytest
 import jmsish
 from tests.support.app import wait_for
 
-pytestmark = pytest.mark.slow
-
 # `tox -e sweep` tries every function call.
 STRIDE = int(os.environ.get("JMSISH_SIGNAL_STRIDE", "41"))
 

@@ -107,7 +107,6 @@ def peak(process: int) -> int:
     return next(int(line.split()[1]) * 1024 for line in status.splitlines() if line.startswith("VmHWM"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["sync", "aio"])
 def test_streams_take_little_memory(broker: tuple[str, int], api: str) -> None:
     """The message is also redelivered, which rewrites its header."""

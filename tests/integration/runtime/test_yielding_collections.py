@@ -13,7 +13,7 @@ from tests.support.drivers.calls import in_thread
 
 THREADS = 8
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("seed", [0])]
+pytestmark = pytest.mark.parametrize("seed", [0])
 
 
 @pytest.fixture

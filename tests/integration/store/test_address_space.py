@@ -38,7 +38,6 @@ def assert_stops_cleanly(process):
     assert "MemoryError" not in process.stderr.read()
 
 
-@pytest.mark.slow
 def test_tiny_messages(tmp_path, capsys, limit=150 * MIB):
     with broker_process("--store", tmp_path, ulimit=f"-v {limit >> 10}") as (process, url):
         sent = fill_budget(url, "orders", "x", 1000)
@@ -52,10 +51,7 @@ def test_tiny_messages(tmp_path, capsys, limit=150 * MIB):
         assert_stops_cleanly(process)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "mode", [jmsish.DeliveryMode.PERSISTENT, pytest.param(jmsish.DeliveryMode.NON_PERSISTENT, marks=pytest.mark.slow)]
-)
+@pytest.mark.parametrize("mode", [jmsish.DeliveryMode.PERSISTENT, jmsish.DeliveryMode.NON_PERSISTENT])
 def test_largest_message_can_be_dead_lettered_beside_a_backlog(tmp_path, mode, limit=360 * MIB):
     config, largest = tmp_path / "broker.toml", bytes(MemoryBudget(None, limit).max_message_size - 1000)
     config.write_text("[queues.files]\nmax_delivery_attempts = 1\n")
@@ -72,7 +68,6 @@ def test_largest_message_can_be_dead_lettered_beside_a_backlog(tmp_path, mode, l
         assert_stops_cleanly(process)
 
 
-@pytest.mark.slow
 def test_concurrent_uploads_and_downloads(tmp_path, limit=240 * MIB, clients=10):
     body = bytes(25 * MIB)
 
@@ -87,7 +82,6 @@ def test_concurrent_uploads_and_downloads(tmp_path, limit=240 * MIB, clients=10)
         assert_stops_cleanly(process)
 
 
-@pytest.mark.slow
 def test_concurrent_requests_with_huge_headers(limit=150 * MIB, clients=30):
     request = b"GET /livez HTTP/1.1\r\n" + (b"a: " + b"b" * 65_000 + b"\r\n") * 99 + b"\r\n"
 

@@ -58,7 +58,6 @@ def directory(tmp_path):
     return Path(broker.store)
 
 
-@pytest.mark.slow
 def test_restart_keeps_messages_ports_and_views(directory):
     with EmbeddedBroker(store=directory, config={"listeners": [{"port": 0}]}) as broker:
         broker.listen()
@@ -71,7 +70,6 @@ def test_restart_keeps_messages_ports_and_views(directory):
         assert orders.depth == 0 and scratch.is_deleted
 
 
-@pytest.mark.slow
 def test_clean_restart_stores_exactly_the_confirmed_sends(tmp_path):
     confirmed, busy = [], threading.Barrier(9)
 
@@ -121,7 +119,6 @@ def test_router_object_follows_a_restart():
             assert router.reaches("orders")
 
 
-@pytest.mark.slow
 def test_durable_subscription_collects_across_restarts(directory):
     with EmbeddedBroker(store=directory) as broker:
         for expected in ([], ["before", "after"]):
@@ -141,7 +138,6 @@ def test_configured_directory_is_relative_to_the_file(directory):
         assert bodies(broker) == ["a", "b"]
 
 
-@pytest.mark.slow
 def test_blocked_disk_holds_up_only_durable_work(directory, monkeypatch):
     entered, release, write = threading.Event(), threading.Event(), SqliteStore.write
 
@@ -186,7 +182,6 @@ def page_limit(broker, monkeypatch):
             yield
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("full_disk", [low_disk_space, page_limit])
 def test_full_disk_rejects_with_the_reason_and_recovers(directory, full_disk, monkeypatch, caplog):
     large = "x" * 200_000
@@ -202,7 +197,6 @@ def test_full_disk_rejects_with_the_reason_and_recovers(directory, full_disk, mo
         assert bodies(broker) == ["b", large] and "disk is full" in caplog.text
 
 
-@pytest.mark.slow
 def test_disk_that_fills_repeatedly_is_logged_once(directory, monkeypatch, caplog):
     with EmbeddedBroker(store=directory) as broker:
         for _ in range(3):
@@ -223,7 +217,6 @@ def test_start_on_a_full_disk_gives_the_reason(directory, monkeypatch):
         EmbeddedBroker(store=directory)
 
 
-@pytest.mark.slow
 def test_second_broker_is_refused(directory):
     with EmbeddedBroker(store=directory) as broker:
         with pytest.raises(StoreError, match="in use"):
@@ -251,7 +244,6 @@ DAMAGE = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("damage", "reason"), DAMAGE.values(), ids=DAMAGE)
 def test_unusable_store_is_refused_and_left_untouched(directory, damage, reason):
     damage(directory)
@@ -263,7 +255,6 @@ def test_unusable_store_is_refused_and_left_untouched(directory, damage, reason)
     assert main(["store", "check", str(directory)]) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", ["none", "torn end", "header", "first page", "middle"])
 def test_damaged_log_is_refused_but_a_torn_write_is_not(directory, tmp_path, damage):
     crashed = tmp_path / "crashed"
@@ -293,7 +284,6 @@ def test_files_are_private(directory):
         assert [path.stat().st_mode & 0o077 for path in (directory, *directory.iterdir())] == [0] * 4
 
 
-@pytest.mark.slow
 def test_disk_use_is_stable_under_steady_traffic(tmp_path):
     sizes = []
     with EmbeddedBroker(store=tmp_path) as broker:
@@ -304,7 +294,6 @@ def test_disk_use_is_stable_under_steady_traffic(tmp_path):
     assert sizes[-1] < 1.25 * sizes[10] < 10_000_000
 
 
-@pytest.mark.slow
 def test_backlog_beyond_the_budget_stays_on_disk(tmp_path):
     expected = [f"{number:03}" * 4000 for number in range(200)]
     with EmbeddedBroker(store=tmp_path, config={"limits": {"max_memory": 200_000}}) as broker:
@@ -344,7 +333,6 @@ def test_version_1_store_opens(tmp_path):
 # --- command line
 
 
-@pytest.mark.slow
 def test_check_and_backup_of_a_running_broker(directory, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(store_command, "PROGRESS_SECONDS", 0)
     backup = ["store", "backup", str(directory), str(tmp_path / "copy")]
@@ -365,7 +353,6 @@ def test_check_names_a_damaged_message(directory, capsys):
     assert "message 2 in the queue 'orders'" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_damaged_page_of_bodies_is_reported_by_check_and_by_writes(directory, capsys):
     with EmbeddedBroker(store=directory) as broker:
         send(broker.url, *[f"<{number}>" * 250 for number in range(60)], transacted=True)
@@ -376,7 +363,6 @@ def test_damaged_page_of_bodies_is_reported_by_check_and_by_writes(directory, ca
         broker.queue("orders").purge()
 
 
-@pytest.mark.slow
 def test_check_and_backup_need_no_write_access(directory, tmp_path, monkeypatch):
     monkeypatch.setattr(os, "access", lambda path, mode: False)  # root ignores file modes
     before = files(directory)

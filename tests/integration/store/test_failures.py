@@ -36,7 +36,6 @@ def die(*arguments):
     raise Fatal
 
 
-@pytest.mark.slow
 def test_waiters_fail_when_the_store_thread_dies(tmp_path, monkeypatch):
     writing, release = threading.Event(), threading.Event()
 
@@ -68,7 +67,6 @@ def test_stop_returns_if_the_store_thread_dies_during_it(tmp_path, monkeypatch):
     assert "Fatal" in broker._driver.failure
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("with_store", [False, True])
 @pytest.mark.parametrize("thread", ["I/O", "timer"])
 def test_receiver_fails_when_another_thread_dies(tmp_path, monkeypatch, thread, with_store, caplog):
@@ -84,7 +82,6 @@ def test_receiver_fails_when_another_thread_dies(tmp_path, monkeypatch, thread, 
     assert "one of its threads failed with Fatal()" in caplog.text
 
 
-@pytest.mark.slow
 def test_broker_command_exits_with_the_reason(tmp_path):
     result = subprocess.run([sys.executable, "-c", DYING_BROKER, tmp_path], capture_output=True, text=True, timeout=60)
     assert result.returncode == 1

@@ -45,7 +45,6 @@ LOSSES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lose", LOSSES.values(), ids=LOSSES)
 def test_store_without_its_log_is_refused_and_left_untouched(crashed, lose, tmp_path, capsys):
     log = (crashed / LOG).read_bytes()
@@ -72,7 +71,6 @@ def test_new_store_without_its_log_is_refused(tmp_path):
         EmbeddedBroker(store=tmp_path / "copy")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lose", LOSSES.values(), ids=LOSSES)
 def test_accepted_loss_opens_the_database_alone(crashed, lose, capsys):
     lose(crashed / LOG)
@@ -81,7 +79,6 @@ def test_accepted_loss_opens_the_database_alone(crashed, lose, capsys):
     assert stored(crashed) == ["old"]
 
 
-@pytest.mark.slow
 def test_override_discards_no_log(crashed, capsys):
     assert command("accept-missing-log", crashed) == 0
     assert "no log is missing" in capsys.readouterr().out
@@ -95,14 +92,12 @@ def test_override_refuses_a_running_broker(stopped, capsys):
     assert "stop it first" in capsys.readouterr().err
 
 
-@pytest.mark.slow
 def test_backup_replaces_a_store_without_its_log(crashed, stopped):
     (crashed / LOG).unlink()
     assert command("restore", stopped, crashed) == 0
     assert stored(crashed) == ["new"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("action", ["stop", "backup", "restore", "compact"])
 def test_complete_database_needs_no_log(crashed, action, tmp_path):
     result = tmp_path / "copy" if action in ("backup", "restore") else crashed
@@ -114,7 +109,6 @@ def test_complete_database_needs_no_log(crashed, action, tmp_path):
     assert stored(result) == ["new"]
 
 
-@pytest.mark.slow
 def test_copy_that_sqlite_has_vacuumed_from_a_running_store_opens(stopped, tmp_path):
     (tmp_path / "copy").mkdir()
     with EmbeddedBroker(store=stopped) as broker:
@@ -127,7 +121,6 @@ def test_copy_that_sqlite_has_vacuumed_from_a_running_store_opens(stopped, tmp_p
     assert not stamp_of(tmp_path / "copy") & IN_USE
 
 
-@pytest.mark.slow
 def test_mark_goes_with_the_stamp_that_an_earlier_release_renews(crashed):
     with closing(sqlite3.connect(crashed / "store.db", isolation_level=None)) as database:
         database.execute(f"PRAGMA schema_version = {2**30 - 1}")  # the highest stamp of 0.2.0
@@ -135,7 +128,6 @@ def test_mark_goes_with_the_stamp_that_an_earlier_release_renews(crashed):
     assert stored(crashed) == ["new"]
 
 
-@pytest.mark.slow
 def test_program_that_exits_without_stopping_its_broker_keeps_the_log(stopped):
     program = "import jmsish, sys; jmsish.EmbeddedBroker(store=sys.argv[1]).start()"
     subprocess.run([sys.executable, "-c", program, stopped], check=True, timeout=60)
@@ -159,7 +151,6 @@ def test_stop_that_cannot_clear_the_mark_keeps_the_log(stopped, monkeypatch):
     assert stored(stopped) == ["old"]
 
 
-@pytest.mark.slow
 def test_stop_during_a_backup_keeps_the_mark_and_the_log(stopped):
     with EmbeddedBroker(store=stopped) as broker, maintenance.snapshot(stopped, "read", verify_log=False):
         send(broker.url, "orders", "new")
@@ -168,7 +159,6 @@ def test_stop_during_a_backup_keeps_the_mark_and_the_log(stopped):
     assert stored(stopped) == ["old", "new"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", ["full disk", "backup"])
 def test_mark_that_cannot_be_set_at_the_start_is_set_later(stopped, obstacle, monkeypatch):
     broker = EmbeddedBroker(store=stopped)

@@ -100,7 +100,6 @@ MISTAKES = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("directory", "value", "reason"), MISTAKES)
 def test_mistyped_variable_starts_no_store(home, directory, value, reason, monkeypatch, capsys):
     monkeypatch.setenv("VALUE", value)
@@ -112,7 +111,6 @@ def test_mistyped_variable_starts_no_store(home, directory, value, reason, monke
     assert os.listdir() == ["etc"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("directory", "value", "reason"), MISTAKES)
 def test_store_at_a_mistyped_path_stays_in_use(home, directory, value, reason, monkeypatch):
     monkeypatch.setenv("VALUE", value)

@@ -32,14 +32,12 @@ def send_until_rejected(session, size, reason):
     return sent
 
 
-@pytest.mark.slow
 def test_random_kills_lose_nothing():
     command = [sys.executable, "-m", "tests.support.kill_campaign", "12", "7"]
     result = subprocess.run(command, capture_output=True, text=True)
     assert result.returncode == 0, result.stderr
 
 
-@pytest.mark.slow
 @needs_limits
 def test_write_errors_lose_nothing_and_the_broker_recovers(tmp_path):
     import resource
@@ -52,7 +50,6 @@ def test_write_errors_lose_nothing_and_the_broker_recovers(tmp_path):
         assert [message.body for message in broker.queue("q").messages()] == [bytes(100_000)] * sent + [b"recovered"]
 
 
-@pytest.mark.slow
 @needs_limits
 def test_default_budget_follows_the_address_space_limit():
     with broker_process(ulimit="-v 600000") as (process, session):

@@ -48,13 +48,11 @@ def assert_refused(directory, reason):
     assert files(directory) == before
 
 
-@pytest.mark.slow
 def test_backup_copied_over_a_crashed_store_is_restored(crashed, backup):
     shutil.copytree(backup, crashed, dirs_exist_ok=True)
     assert stored(crashed) == ["saved"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["backup", "backup that was started", "backup of the first release"])
 def test_database_copied_beside_a_foreign_log_is_refused(crashed, backup, source):
     if source == "backup that was started":
@@ -65,7 +63,6 @@ def test_database_copied_beside_a_foreign_log_is_refused(crashed, backup, source
     assert_refused(crashed, "was not written for this store.db.*jmsish store restore")
 
 
-@pytest.mark.slow
 def test_log_is_recognised_after_a_checkpoint(tmp_path, backup):
     with EmbeddedBroker(store=tmp_path / "running") as broker:
         send(broker.url, "orders", bytes(5 << 20))
@@ -79,7 +76,6 @@ def test_log_is_recognised_after_a_checkpoint(tmp_path, backup):
 READERS = ["store check data", "store backup data copy", "store restore data copy", "broker --store data --check"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arguments", READERS)
 def test_log_that_a_broker_overwrites_during_the_read_is_no_damage(arguments, tmp_path, monkeypatch, capsys):
     inspect, logs = wal._inspect, []
@@ -106,7 +102,6 @@ def test_log_that_a_broker_overwrites_during_the_read_is_no_damage(arguments, tm
         assert stored("copy") == ["saved"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("arguments", READERS)
 def test_damaged_log_is_reported_although_the_store_is_locked(crashed, arguments, tmp_path, monkeypatch, capsys):
     """A broker that a supervisor keeps restarting holds the lock while it refuses the store."""
@@ -126,7 +121,6 @@ INCOMPLETE = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("damage", "reason"), INCOMPLETE.values(), ids=INCOMPLETE)
 def test_incomplete_backup_is_neither_started_nor_restored(crashed, backup, damage, reason):
     damage(backup)
@@ -140,7 +134,6 @@ def interrupt(*arguments):
     raise KeyboardInterrupt
 
 
-@pytest.mark.slow
 def test_interrupted_backup_does_not_start_and_can_be_repeated(crashed, tmp_path):
     with pytest.raises(KeyboardInterrupt):
         maintenance.backup(crashed, tmp_path / "copy", interrupt)
@@ -149,7 +142,6 @@ def test_interrupted_backup_does_not_start_and_can_be_repeated(crashed, tmp_path
     assert stored(tmp_path / "copy") == ["saved", "later"]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux to make file modes apply to root")
 @pytest.mark.parametrize("name", ["store.db", "store.db-wal"])
 def test_write_protected_file_is_refused(crashed, name):
@@ -178,7 +170,6 @@ CHANGES = {
 }
 
 
-@pytest.mark.slow
 @posix_only
 @pytest.mark.parametrize(("change", "reason", "remaining"), CHANGES.values(), ids=CHANGES)
 def test_broker_stops_when_its_files_change(crashed, backup, change, reason, remaining, monkeypatch, caplog):
@@ -196,7 +187,6 @@ def test_broker_stops_when_its_files_change(crashed, backup, change, reason, rem
         assert stored(crashed) == remaining
 
 
-@pytest.mark.slow
 @posix_only
 def test_files_that_vanish_during_a_write_leave_the_commit_in_doubt(crashed, monkeypatch):
     transact = sqlite.SqliteStore._transact
@@ -212,7 +202,6 @@ def test_files_that_vanish_during_a_write_leave_the_commit_in_doubt(crashed, mon
     assert stored(crashed.with_name("moved")) == ["saved", "later", "in doubt"]
 
 
-@pytest.mark.slow
 @posix_only
 def test_idle_broker_process_exits_with_the_reason(crashed):
     with broker_process("--store", crashed) as (process, _):
@@ -221,7 +210,6 @@ def test_idle_broker_process_exits_with_the_reason(crashed):
         assert "was deleted" in process.stderr.readlines()[-1]
 
 
-@pytest.mark.slow
 def test_restore_keeps_the_previous_store(crashed, backup, capsys):
     assert command("restore", backup, crashed) == 0
     assert "replaced-1" in capsys.readouterr().out
@@ -229,7 +217,6 @@ def test_restore_keeps_the_previous_store(crashed, backup, capsys):
     assert stored(crashed / "replaced-1") == ["saved", "later"]
 
 
-@pytest.mark.slow
 def test_restore_repairs_a_mixed_store_and_creates_a_missing_one(crashed, backup, tmp_path):
     shutil.copy(backup / "store.db", crashed)
     for directory in (crashed, tmp_path / "new" / "data"):
@@ -237,7 +224,6 @@ def test_restore_repairs_a_mixed_store_and_creates_a_missing_one(crashed, backup
         assert stored(directory) == ["saved"]
 
 
-@pytest.mark.slow
 def test_restore_refuses_a_damaged_backup(crashed, backup, capsys):
     with closing(sqlite3.connect(backup / "store.db", isolation_level=None)) as database:
         database.execute("UPDATE bodies SET crc32 = 0")
@@ -247,14 +233,12 @@ def test_restore_refuses_a_damaged_backup(crashed, backup, capsys):
     assert files(crashed) == before
 
 
-@pytest.mark.slow
 def test_restore_and_compact_refuse_a_running_broker(crashed, backup, capsys):
     with EmbeddedBroker(store=crashed):
         assert command("restore", backup, crashed) == command("compact", crashed) == 1
     assert capsys.readouterr().err.count("stop it first") == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("action", ["restore", "compact"])
 def test_crash_at_any_step_leaves_the_old_or_the_new_store(crashed, backup, action, tmp_path, monkeypatch):
     snapshots, numbers = [], count()
@@ -281,7 +265,6 @@ def test_crash_at_any_step_leaves_the_old_or_the_new_store(crashed, backup, acti
         assert stored(snapshot / "replaced-1") == old
 
 
-@pytest.mark.slow
 def test_backup_and_compacted_store_are_as_small_as_their_contents(crashed, tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(store_command, "PROGRESS_SECONDS", 0)
     with EmbeddedBroker(store=crashed) as broker:
@@ -294,7 +277,6 @@ def test_backup_and_compacted_store_are_as_small_as_their_contents(crashed, tmp_
         assert stored(arguments[-1]) == ["saved", "later"]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32" or os.geteuid() != 0, reason="only root can give files away")
 def test_compaction_by_root_keeps_the_owner(crashed):
     os.chown(crashed / "store.db", 1234, 1234)

@@ -44,7 +44,6 @@ def take_all_space(disk):
             file.write(bytes(4096))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("removal", ["purge", "delete", "commit"])
 def test_removing_one_of_two_interleaved_queues_frees_space(disk, removal):
     with jmsish.EmbeddedBroker(store=disk / "data") as broker:
@@ -67,7 +66,6 @@ def test_removing_one_of_two_interleaved_queues_frees_space(disk, removal):
         assert {queue.name: queue.depth for queue in broker.queues() if queue.depth} == {"orders": depth, "other": 1}
 
 
-@pytest.mark.slow
 def test_gaps_between_the_messages_of_other_queues_are_reused(disk):
     with jmsish.EmbeddedBroker(store=disk / "data") as broker:
         fill(broker.url, ["a", "b", "c", "unwanted"], size=1700)
@@ -77,7 +75,6 @@ def test_gaps_between_the_messages_of_other_queues_are_reused(disk):
     assert command("check", disk / "data") == 0
 
 
-@pytest.mark.slow
 def test_expiry_that_does_not_fit_is_postponed_until_there_is_space(disk):
     clock, large = Clock(), os.urandom(5 * MIB)
     with jmsish.EmbeddedBroker(store=disk / "data", clock=clock) as broker:
@@ -97,7 +94,6 @@ def test_expiry_that_does_not_fit_is_postponed_until_there_is_space(disk):
     assert stored(disk / "data", "expired") == [large]
 
 
-@pytest.mark.slow
 def test_dead_letter_that_does_not_fit_survives_the_deletion_of_its_source(disk):
     large = os.urandom(5 * MIB)
     with jmsish.EmbeddedBroker(store=disk / "data") as broker:
@@ -117,7 +113,6 @@ def test_dead_letter_that_does_not_fit_survives_the_deletion_of_its_source(disk)
         assert bodies(broker, "DLQ") == [large]
 
 
-@pytest.mark.slow
 def test_consumers_continue_when_another_program_takes_all_the_space(disk):
     with jmsish.EmbeddedBroker(store=disk / "data") as broker:
         send(broker.url, "orders", *[bytes(1000)] * 2000)

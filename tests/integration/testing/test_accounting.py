@@ -11,7 +11,6 @@ from jmsish.broker.emulation.products import EMULATIONS
 CONFIG = {"queues": {name: {} for name in ("orders", "orders.dead", "accepted", "accepted.dead", "invoices")}}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(int(os.environ.get("JMSISH_SEEDS", "6"))))
 def test_only_the_guilty_message_is_dead_lettered(api, seed, production, tmp_path):
     choose = random.Random(seed).choice

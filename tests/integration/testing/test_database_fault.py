@@ -14,7 +14,6 @@ from tests.support.app import run_until
 INSERT = text("INSERT INTO invoices VALUES (:id)")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault, calls", [("before_commit", 2), ("after_commit", 1), ("duplicate", 1)])
 def test_handler_runs_again_without_using_an_attempt_or_time(api, shop, fault, calls):
     worker, attempts, hooks = api.Worker(), [], []
@@ -37,7 +36,6 @@ def test_handler_runs_again_without_using_an_attempt_or_time(api, shop, fault, c
         assert (worker.health.failures, worker.health.retried) == (0, 0)
 
 
-@pytest.mark.slow
 def test_async_handler_runs_again_and_the_timeline_says_why(shop):
     async def scenario():
         engine = create_async_engine(shop.engine.url.set(drivername="sqlite+aiosqlite"))
@@ -66,7 +64,6 @@ def test_async_handler_runs_again_and_the_timeline_says_why(shop):
     assert shop.read_invoices() == [7]
 
 
-@pytest.mark.slow
 def test_loss_uses_no_attempt_if_middleware_wraps_it(shop):
     def add_context(context, call_next):
         try:
@@ -87,7 +84,6 @@ def test_loss_uses_no_attempt_if_middleware_wraps_it(shop):
     assert shop.read_invoices() == [7]
 
 
-@pytest.mark.slow
 def test_outer_middleware_sees_the_loss_as_it_would_a_real_one(shop):
     published = []
 
@@ -109,7 +105,6 @@ def test_outer_middleware_sees_the_loss_as_it_would_a_real_one(shop):
     assert published == ["a"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"batch_size": 3}, {"concurrency": 3}])
 def test_each_subscription_loses_one_commit_for_each_message_and_keeps_its_order(shop, options):
     worker, calls = jmsish.Worker(), {"bill": [], "ship": []}

@@ -14,7 +14,6 @@ from tests.support.docs.pages import PYTEST, run_python
 STOPPED_SECONDS = 0.02
 
 
-@pytest.mark.slow
 def test_breakpoint_in_a_handler_ends_neither_the_wait_nor_the_stop(api, monkeypatch):
     monkeypatch.setattr("jmsish.testing.harness.TIMEOUT", 0)
     monkeypatch.delenv("PYTHONBREAKPOINT", raising=False)
@@ -104,7 +103,6 @@ def test_hook_that_the_test_installs_stays(monkeypatch):
     assert sys.breakpointhook is print
 
 
-@pytest.mark.slow
 def test_harness_adds_no_audit_hook():
     program = """
 import sys, jmsish.testing
@@ -147,7 +145,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "runner, call", [((), "breakpoint()"), ((*PYTEST, "-s"), "breakpoint()"), ((*PYTEST, "-s"), "pdb.set_trace()")]
 )

@@ -10,8 +10,6 @@ from jmsish import AcknowledgeMode
 from jmsish.testing import AsyncHarness, Harness
 from tests.support.app import TIMEOUT
 
-pytestmark = pytest.mark.slow
-
 URL = "vm://started-early"
 NAME = URL.removeprefix("vm://")
 

@@ -32,7 +32,6 @@ def forward(worker, calls, **options):
     return worker
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["native", PROTON])
 @pytest.mark.parametrize("profile", [None, *(name for name in EMULATIONS if name != "ibmmq")])  # runs no worker
 @pytest.mark.parametrize("fault", FAULTS[1:])
@@ -66,7 +65,6 @@ def test_repeat_has_the_same_id(fault, counts):
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile, has_store", [(None, True), ("rabbitmq", False)])
 @pytest.mark.parametrize("fault", CUTS)
 def test_faults_alone_never_dead_letter_even_at_the_lowest_limits(api, tmp_path, fault, profile, has_store):
@@ -83,7 +81,6 @@ def test_faults_alone_never_dead_letter_even_at_the_lowest_limits(api, tmp_path,
         assert min(Counter(calls).values()) >= (2 if fault == "before_commit" else 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", [None, "artemis", "rabbitmq"])
 @pytest.mark.parametrize("fault", CUTS)
 def test_faults_do_not_count_toward_max_redeliveries(api, fault, profile):
@@ -106,7 +103,6 @@ def test_real_redelivery_counts_toward_max_redeliveries():
         assert consumer.receive_no_wait() is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize(
     "profile, order, has_store, options",
@@ -139,7 +135,6 @@ def test_every_message_takes_effect_once(shop, production, tmp_path, fault, prof
             assert worker.health.skipped == 8
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", [None, "activemq", "servicebus"])
 def test_message_is_recognised_although_the_store_has_dropped_its_body(profile, tmp_path):
     with Harness(fault="before_commit", profile=profile, store=tmp_path, config=QUEUES) as harness:
@@ -225,7 +220,6 @@ def test_duplicate_does_not_overfill_a_queue(shop):
         assert [message.body for message in harness.broker.queue("three").messages()] == ["a", "b", "a"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["native", PROTON])
 @pytest.mark.parametrize("profile, is_tcp", [(None, False), (None, True), ("activemq", False), ("broker-j", False)])
 @pytest.mark.parametrize("url_form", ["{}", "failover:({})"])
@@ -303,7 +297,6 @@ def test_timeout_does_not_present_the_fault_as_an_outage(api, monkeypatch, fault
     assert "The harness causes these losses" in harness._system.record.render()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", [None, "rabbitmq"])
 @pytest.mark.parametrize("at, expected", [(None, "ab"), ("before_commit", "aab"), ("after_commit", "ab")])
 def test_cut_takes_a_worker(api, at, expected, profile, caplog):
@@ -320,7 +313,6 @@ def test_cut_takes_a_worker(api, at, expected, profile, caplog):
         assert "cannot consume from" in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("at, expected", [("before_commit", ["b"]), ("after_commit", ["a", "b"])])
 def test_cut_takes_a_template_that_has_yet_to_connect(api, at, expected):
     template = api.JMSTemplate()

@@ -19,7 +19,6 @@ def look_up_price(message):
     raise KeyError(message.body)
 
 
-@pytest.mark.slow
 def test_parts_leave_production_alone_and_serve_the_next_test(api, shop, production):
     secure = production.replace("amqp://", "amqps://user:secret@")
     options = {"tls_ca": "missing.pem", "vhost": "live", "profile": "rabbitmq", "validate_property_names": False}
@@ -73,7 +72,6 @@ def test_handler_that_outlives_the_harness_cannot_reach_production(production, m
     assert worker.health.failures == 1
 
 
-@pytest.mark.slow
 def test_wait_covers_slow_handlers_observers_rows_and_listeners(api, shop):
     first, second, seen = api.Worker(), jmsish.Worker(), []
 
@@ -102,7 +100,6 @@ def test_wait_covers_slow_handlers_observers_rows_and_listeners(api, shop):
         assert harness.broker.queue("audit").depth == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", [None, "solace"])
 def test_wait_never_returns_between_two_workers(api, profile):
     ping, pong = api.Worker(), jmsish.Worker()
@@ -134,7 +131,6 @@ def test_worker_that_starts_itself_on_the_url_is_followed(name):
             assert worker.health.dead_lettered == 1
 
 
-@pytest.mark.slow
 def test_handler_error_is_raised_once_with_its_traceback(api):
     worker = api.Worker()
     worker.listener("orders", max_attempts=1)(look_up_price)
@@ -183,7 +179,6 @@ def test_dead_letter_of_the_broker_is_raised_and_recorded():
         assert bodies(harness, "DLQ") == ["a"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("url_form", ["{}", "failover:({})"])
 def test_parts_outlast_an_outage_of_the_broker(api, shop, production, url_form):
     worker, seen = api.Worker(url_form.format(production)), []
@@ -202,7 +197,6 @@ def test_parts_outlast_an_outage_of_the_broker(api, shop, production, url_form):
         assert sorted(seen) == sorted(bodies(harness, "orders")) == ["after", "before", "during"]
 
 
-@pytest.mark.slow
 def test_second_relay_stands_by_and_takes_over(shop):
     first, second = shop.outbox.relay(), shop.outbox.relay()
     with Harness() as harness:
@@ -241,7 +235,6 @@ def test_sent_has_what_the_broker_accepted(profile):
         assert harness.sent("orders.eu") == harness.sent("topic://orders") == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "profile, addresses",
     [

@@ -88,7 +88,6 @@ def test_send_once(jms_harness, engine, version):
 """
 
 
-@pytest.mark.slow
 def test_mark_fails_three_mistakes_and_passes_their_repairs(run, shop):
     result = run(MISTAKES)
     failed = {report.head_line.replace("wrong", "").replace("-", "") for report in result.reprec.getfailures()}
@@ -114,7 +113,6 @@ def test_mark_fails_three_mistakes_and_passes_their_repairs(run, shop):
     )
 
 
-@pytest.mark.slow
 def test_tutorial_catches_the_double_charge_and_repairs_it(run, pytester):
     page = "docs/tutorial/testing.md"
     billing, first_test, repair, second_test = code_blocks(page, "python")
@@ -127,7 +125,6 @@ def test_tutorial_catches_the_double_charge_and_repairs_it(run, pytester):
     run(first_test + second_test).assert_outcomes(passed=5)
 
 
-@pytest.mark.slow
 def test_named_faults_run_beside_none_and_are_skipped_if_they_never_happen(run):
     source = """
 @pytest.mark.jms_faults("after_commit", "duplicate")
@@ -143,7 +140,6 @@ def test_failure_is_not_hidden(jms_harness):
     result.stdout.fnmatch_lines(["SKIPPED*the fault after_commit never happened: no worker finished a message"])
 
 
-@pytest.mark.slow
 def test_mark_gives_the_faults_to_own_consumers_or_names_that_option(run):
     source = """
 def charge(harness):
@@ -167,7 +163,6 @@ def test_without(jms_harness):
     result.stdout.fnmatch_lines(["*_ test_with[[]before_commit] _*", "SKIPPED*never happened*sessions=True"])
 
 
-@pytest.mark.slow
 def test_worker_fixture_keeps_the_options_of_the_url(run):
     source = """
 pytestmark = pytest.mark.jms_broker(profile="rabbitmq")
@@ -197,7 +192,6 @@ class TestURL:
     run(source).assert_outcomes(passed=3)
 
 
-@pytest.mark.slow
 def test_other_fixtures_share_the_broker_and_the_clock(run):
     source = """
 @pytest.fixture
@@ -242,7 +236,6 @@ def test_real_time_without_a_harness(jms_session):
     run(source).assert_outcomes(passed=5)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "source, error",
     [
@@ -284,7 +277,6 @@ async def test_once(jms_aio_harness):
     run(source, "-p", plugin, *options).assert_outcomes(passed=2, failed=2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("plugin, mark", [("pytest_asyncio.plugin", "asyncio"), ("anyio.pytest_plugin", "anyio")])
 def test_async_worker_stops_before_other_fixtures_are_torn_down(run, monkeypatch, plugin, mark):
     pytest.importorskip(plugin)
@@ -321,7 +313,6 @@ def test_order_of_events():
     run(source, "-p", plugin, *options).assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 def test_session_of_an_async_test_meets_no_fault(run):
     pytest.importorskip("pytest_asyncio")
     source = """
@@ -336,7 +327,6 @@ async def test_own(jms_aio_harness, jms_aio_template, jms_aio_transacted_session
     run(source, *options).assert_outcomes(passed=1, skipped=1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("of_test, of_fixtures", [("function", "session"), ("session", "function")])
 def test_mismatched_loop_scopes_are_named_where_they_matter(run, of_test, of_fixtures):
     pytest.importorskip("pytest_asyncio")
@@ -379,7 +369,6 @@ def find_block(page, text):
     return block
 
 
-@pytest.mark.slow
 def test_fastapi_recipe(tmp_path):
     for name in "fastapi", "httpx":
         pytest.importorskip(name)
@@ -389,7 +378,6 @@ def test_fastapi_recipe(tmp_path):
     assert "4 passed" in run_python(*PYTEST, "--rootdir=.", "--confcutdir=.", cwd=tmp_path).stdout
 
 
-@pytest.mark.slow
 def test_loop_recipe_passes_and_catches_both_kinds_of_repeat(run):
     recipe = "\n".join(find_block(GUIDE, text) for text in ("import threading", "def run_ledger", "def book(jms_"))
     run(recipe).assert_outcomes(passed=7)
@@ -461,7 +449,6 @@ class Inbox(TransactionTestCase):
 """
 
 
-@pytest.mark.slow
 def test_django_guide_with_both_test_runners(tmp_path, production, monkeypatch):
     monkeypatch.setenv("JMSISH_URL", production)
     monkeypatch.delenv("DJANGO_SETTINGS_MODULE", raising=False)

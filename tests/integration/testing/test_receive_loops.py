@@ -78,7 +78,6 @@ def send_and_wait(harness, bodies, destination="orders"):
 # Waits
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", AcknowledgeMode)
 def test_wait_covers_every_message_of_a_loop(api, mode):
     calls = []
@@ -87,7 +86,6 @@ def test_wait_covers_every_message_of_a_loop(api, mode):
         assert calls == list("abc")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["orders", "topic://orders"])
 @pytest.mark.parametrize("prefetch", [0, 10])
 @pytest.mark.parametrize("timeout, pause", [(0, 0), (0, 0.01), (0.0001, 0), (0.02, 0.01)])
@@ -102,7 +100,6 @@ def test_loop_that_polls_is_awaited_and_then_idle(shop, timeout, pause, prefetch
         assert calls == list("ab")
 
 
-@pytest.mark.slow
 def test_several_loops_that_never_pause_become_idle():
     calls = []
     with Harness() as harness, ExitStack() as loops:
@@ -199,7 +196,6 @@ def test_batch_of_a_task_is_work_after_its_empty_poll():
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("timeout, pause", [(0, 0), (0, 0.02), (0.05, 0)])
 def test_loop_that_waits_to_fill_its_batch_is_idle_until_it_stops_polling(timeout, pause):
     written, is_due, has_stopped_polling = [], threading.Event(), threading.Event()
@@ -334,7 +330,6 @@ async def poll(consumer):
     return await consumer.receive_no_wait()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("receive", [receive, receive_in_new_task, poll])
 @pytest.mark.parametrize("fault, expected", [(None, "ab"), ("before_commit", "aabb"), ("after_commit", "ab")])
 def test_task_is_awaited_from_its_creation_and_meets_the_fault(receive, fault, expected):
@@ -450,7 +445,6 @@ def test_only_a_harness_has_watched_consumers():
 # Faults
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("url_form", ["{}", "failover:({})"])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.TRANSACTED, AcknowledgeMode.CLIENT, AcknowledgeMode.AUTO])
 @pytest.mark.parametrize("fault, expected", [("before_commit", "aabb"), ("after_commit", "ab")])
@@ -468,7 +462,6 @@ def test_loop_meets_each_fault_once(fault, expected, mode, url_form):
     assert harness._system.record.render().count("FAULT") == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.NONE])
 def test_loop_that_acknowledges_early_is_reported_although_a_worker_has_met_the_fault(mode):
     worker = jmsish.Worker()
@@ -560,7 +553,6 @@ def test_sessions_of_the_test_and_replies_to_a_template_stay_reliable():
             harness.wait_until_idle()
 
 
-@pytest.mark.slow
 def test_faults_of_a_listener_do_not_starve_the_loop_that_feeds_it():
     audited = threading.Semaphore(0)
 

@@ -13,7 +13,6 @@ from jmsish.testing import AsyncHarness, Harness, VirtualClock
 from tests.support.docs.pages import run_python
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "error, options, times",
     [
@@ -45,7 +44,6 @@ def test_worker_waits_in_virtual_time(api, error, options, times):
         assert len(harness.sent("orders.dead")) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("profile", [None, "servicebus"])
 def test_each_delay_counts_from_its_send(api, profile):
     worker = api.Worker()
@@ -94,7 +92,6 @@ def test_plain_connection_has_the_time_of_day_and_real_timeouts():
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("order", ["all", "group"])
 @pytest.mark.parametrize("profile", [None, "rabbitmq", "broker-j"])
 def test_outbox_row_is_delayed_in_virtual_time(shop, profile, order):
@@ -109,7 +106,6 @@ def test_outbox_row_is_delayed_in_virtual_time(shop, profile, order):
         assert orders.available == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("order", ["all", "group"])
 @pytest.mark.parametrize("queue, seconds", [("missing", 3), ("full", 3600)])
 def test_refused_row_is_set_aside_in_virtual_time(shop, order, queue, seconds):
@@ -126,7 +122,6 @@ def test_refused_row_is_set_aside_in_virtual_time(shop, order, queue, seconds):
         assert relay.health.set_aside == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("order", ["all", "group"])
 def test_refused_rows_are_sent_as_room_appears(shop, order):
     worker = jmsish.Worker()
@@ -256,7 +251,6 @@ def test_hung_asyncio_handlers_end_under_freezegun(monkeypatch):
         asyncio.run(scenario())
 
 
-@pytest.mark.slow
 def test_timeouts_end_if_jmsish_is_imported_under_freezegun():
     pytest.importorskip("freezegun")
     program = """

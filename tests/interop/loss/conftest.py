@@ -1,11 +1,11 @@
 import pytest
 
-from tests.interop.support import slow
+from tests.interop.support import extended
 from tests.support.app import blocking_api
 from tests.support.scenarios.blame_scenarios import Site
 
 
-@pytest.fixture(params=["sync", *slow("aio")])
+@pytest.fixture(params=["sync", *extended("aio")])
 def app(request):
     with blocking_api(request.param) as api:
         yield api

@@ -13,7 +13,7 @@ from tests.interop.loss.declaring_shop import DeclaringShop
 from tests.interop.loss.pipeline import interrupt
 from tests.interop.support import TIMEOUT, failover_url, fill, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 def test_artemis_failover_and_failback(tmp_path):

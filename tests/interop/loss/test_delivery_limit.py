@@ -7,7 +7,7 @@ import pytest
 import jmsish
 from jmsish.cli.main import main
 from tests.interop.brokers import rabbitmq_release
-from tests.interop.support import drain_queue, fill, on_brokers, slow
+from tests.interop.support import drain_queue, extended, fill, on_brokers
 from tests.support.app import TIMEOUT, run_until, wait_for
 from tests.support.scenarios.list_scenarios import collect
 from tests.support.scenarios.shared_commit_scenarios import numbers
@@ -34,7 +34,7 @@ def test_move_into_a_full_queue_returns_only_the_refused_message(server, queue):
     assert drain_queue(server.url, queue, len(kept)) == kept
 
 
-@pytest.mark.parametrize("name", ["exists", *slow("missing/file")])
+@pytest.mark.parametrize("name", ["exists", *extended("missing/file")])
 def test_receive_fetches_nothing_for_a_file_that_it_cannot_create(server, queue, tmp_path, name):
     (tmp_path / "exists").touch()
     command = ["receive", server.url, queue.name, "--file", str(tmp_path / name)]
@@ -64,7 +64,7 @@ def test_list_listener_survives_stops_under_a_limit_of_three(server, site, setti
     assert sorted(sum(calls, []), key=int) == BODIES
 
 
-@pytest.mark.parametrize("options", [{}, *slow({"concurrency": 4}, {"list_size": 10})], ids=str)
+@pytest.mark.parametrize("options", [{}, *extended({"concurrency": 4}, {"list_size": 10})], ids=str)
 def test_message_that_always_arrives_during_a_stop_is_dead_lettered(site, options):
     worker = jmsish.Worker(site.relay_url)
     site.listen(worker, **options)(pause)

@@ -7,7 +7,7 @@ from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.liveness import FAULTS, MODES, URLS, Liveness
 from tests.interop.support import RABBITMQ, on_brokers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 BROKERS = ("artemis", "classic-defaults", "rabbitmq:quorum")
 
 

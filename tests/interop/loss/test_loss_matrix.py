@@ -111,7 +111,7 @@ def test_poison_message_does_not_harm_those_behind_it(server, worker):
     check_poison(server, WORKERS[worker])
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis", "rabbitmq:quorum")
 def test_raising_listener_reaches_the_delivery_limit(server):
     check_poison(server, lambda pipeline: listener(pipeline, raise_on_poison=True))

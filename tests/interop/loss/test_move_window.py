@@ -8,18 +8,18 @@ import jmsish
 from jmsish.cli.main import main
 from tests.interop.brokers import CAPACITY
 from tests.interop.loss.pipeline import Pipeline
-from tests.interop.support import JAVA_BROKERS, REAL_BROKERS, on_brokers, slow
+from tests.interop.support import JAVA_BROKERS, REAL_BROKERS, extended, on_brokers
 from tests.support.scenarios.window_scenarios import WindowScenarios, create_route
 
 
-@on_brokers(*slow(*JAVA_BROKERS))
+@on_brokers(*extended(*JAVA_BROKERS))
 class TestBetweenBrokers(WindowScenarios):
     @pytest.fixture
     def route(self, server):
         return create_route("between", server.url, server.create_queue().name, server.create_queue().name)
 
 
-@on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic"))
+@on_brokers("rabbitmq:quorum", *extended("rabbitmq:classic"))
 class TestWithinRabbitMQ(WindowScenarios):
     @pytest.fixture(params=["origin", "target"])
     def route(self, server, request):

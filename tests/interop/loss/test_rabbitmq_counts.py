@@ -77,7 +77,7 @@ class TestExhaustedLetters(ExhaustedLetterScenarios):
         look_at_one(url, name, **add_user(server, name, configure="^$", write="^$"))
         assert ("may delete 1 dead letter(s)" in caplog.text and "amq.default" in caplog.text) == copies
 
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_close_during_an_alarm_warns_and_does_not_wait(
         self, server, url, name, declare, add_letters, copies, caplog
     ):

@@ -8,7 +8,7 @@ import pytest
 
 import jmsish
 from tests.generated.accounting.incidents import Incident
-from tests.interop.support import TIMEOUT, drain_queue, fill, not_with, on_brokers, retry_client_id, slow
+from tests.interop.support import TIMEOUT, drain_queue, extended, fill, not_with, on_brokers, retry_client_id
 from tests.support.app import run_until, take, wait_for
 from tests.support.scenarios.blame_scenarios import BlameScenarios
 
@@ -31,7 +31,7 @@ class TestClassic(BlameScenarios):
 
     # With strictOrderDispatch, the first worker gets every message, so the others never get past their first.
     @not_with("recommended")
-    @pytest.mark.slow
+    @pytest.mark.extended
     @pytest.mark.parametrize("options", [{"concurrency": 4}, {"prefetch": 20}], ids=["concurrent", "prefetch"])
     def test_followers_of_a_message_that_kills_running_workers_are_not_blamed(self, site, options):
         super().test_followers_of_a_message_that_kills_running_workers_are_not_blamed(site, options)
@@ -47,7 +47,7 @@ class TestRabbitMQ(BlameScenarios):
     topic_options = {"declare": True}
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize("concurrency", [1, 100])
 def test_cuts_beyond_the_delivery_limit_delete_nothing(site, app, concurrency):
@@ -91,7 +91,7 @@ def test_single_active_consumer_goes_on_after_a_failover_beside_a_slow_handler(s
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize("concurrency", [20, *slow(1)])
+@pytest.mark.parametrize("concurrency", [20, *extended(1)])
 @pytest.mark.parametrize(
     ("arguments", "options", "pauses"), [({"delivery_limit": 5}, {}, 2), ({}, {"max_deliveries": 19}, 10), ({}, {}, 2)]
 )
@@ -220,16 +220,16 @@ def test_stops_delete_nothing_from_a_queue_with_a_low_limit(server, site, app, g
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize("concurrency", [20, *slow(1)])
+@pytest.mark.parametrize("concurrency", [20, *extended(1)])
 @pytest.mark.parametrize(
     ("policy", "argument", "options"),
     [
         (2, 20, {}),
         (None, 3, {}),
         (3, None, {"max_deliveries": 2}),
-        pytest.param(2, None, {}, marks=pytest.mark.slow),
-        pytest.param(None, 5, {}, marks=pytest.mark.slow),
-        pytest.param(None, 2, {"max_deliveries": 1}, marks=pytest.mark.slow),
+        pytest.param(2, None, {}, marks=pytest.mark.extended),
+        pytest.param(None, 5, {}, marks=pytest.mark.extended),
+        pytest.param(None, 2, {"max_deliveries": 1}, marks=pytest.mark.extended),
     ],
 )
 def test_stops_between_calls_spend_only_two_returns(server, site, app, concurrency, policy, argument, options):
@@ -284,7 +284,7 @@ def test_stop_keeps_the_place_of_a_message_that_is_on_its_way(site, app, concurr
 
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize("concurrency", [1, 20])
-@pytest.mark.parametrize("seed", [0, *slow(1, 2, 3, 4)])
+@pytest.mark.parametrize("seed", [0, *extended(1, 2, 3, 4)])
 def test_stops_at_any_moment_keep_a_groups_order_and_delete_nothing(server, site, app, concurrency, seed):
     """A stop right after the start meets the first request or a fetch. Others meet a message on its way."""
     handled, choices = [], random.Random(seed)

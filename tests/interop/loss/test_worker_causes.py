@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 import jmsish
-from tests.interop.support import JAVA_BROKERS, REAL_BROKERS, TIMEOUT, drain_queue, fill, not_with, on_brokers, slow
+from tests.interop.support import JAVA_BROKERS, REAL_BROKERS, TIMEOUT, drain_queue, extended, fill, not_with, on_brokers
 from tests.support.app import record_waits, restart_after_crashes, take, wait_for
 
 all_brokers = on_brokers(*REAL_BROKERS, "bundled")
@@ -169,7 +169,7 @@ def test_pause_ends_at_max_pause(server):
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize("batch_size", [1, *slow("auto")])
+@pytest.mark.parametrize("batch_size", [1, *extended("auto")])
 def test_memory_alarm_does_not_multiply_output(server, batch_size):
     flow = Flow(server, timeout=0.2, connect_timeout=TIMEOUT, request_timeout=TIMEOUT, close_timeout=TIMEOUT)
     is_alarmed = threading.Event()
@@ -251,11 +251,11 @@ def test_clean_stops_are_not_counted(server):
     ("size", "options"),
     [
         (10, {"concurrency": 3}),
-        pytest.param(10, {}, marks=pytest.mark.slow),
-        pytest.param(10, {"batch_size": "auto"}, marks=pytest.mark.slow),
-        pytest.param(10, {"batch_size": 10}, marks=pytest.mark.slow),
-        pytest.param(10, {"concurrency": 3, "batch_size": "shared"}, marks=pytest.mark.slow),
-        pytest.param(300_000, {}, marks=pytest.mark.slow),
+        pytest.param(10, {}, marks=pytest.mark.extended),
+        pytest.param(10, {"batch_size": "auto"}, marks=pytest.mark.extended),
+        pytest.param(10, {"batch_size": 10}, marks=pytest.mark.extended),
+        pytest.param(10, {"concurrency": 3, "batch_size": "shared"}, marks=pytest.mark.extended),
+        pytest.param(300_000, {}, marks=pytest.mark.extended),
     ],
     ids=["concurrent", "default", "auto", "batch", "shared", "large"],
 )

@@ -10,7 +10,7 @@ import pytest
 
 import jmsish
 from tests.interop.brokers import rabbitmq_release
-from tests.interop.support import drain_queue, on_brokers, slow
+from tests.interop.support import drain_queue, extended, on_brokers
 from tests.support.app import TIMEOUT, run_until, take, wait_for
 from tests.support.scenarios.list_scenarios import (
     ListScenarios,
@@ -25,9 +25,9 @@ from tests.support.scenarios.shared_commit_scenarios import begin_stop, numbers
 LARGE = 110_000
 
 
-@on_brokers("artemis", "classic-defaults", "rabbitmq:quorum", *slow("rabbitmq:classic", "broker-j"))
+@on_brokers("artemis", "classic-defaults", "rabbitmq:quorum", *extended("rabbitmq:classic", "broker-j"))
 class TestRealBrokers(ListScenarios):
-    @pytest.mark.slow
+    @pytest.mark.extended
     def test_only_the_message_that_crashes_the_process_is_dead_lettered(self, server, site, tmp_path):
         if server.name == "rabbitmq" and server.queue_type == "classic":
             pytest.skip("a classic queue does not count deliveries, so no listener can recognise a crash")
@@ -36,7 +36,7 @@ class TestRealBrokers(ListScenarios):
 
 @on_brokers("rabbitmq:quorum")
 @pytest.mark.parametrize("is_cut", [False, True])
-@pytest.mark.parametrize("error", [jmsish.DependencyDown, *slow(KeyError)])
+@pytest.mark.parametrize("error", [jmsish.DependencyDown, *extended(KeyError)])
 def test_deployment_keeps_the_order_of_an_exclusive_queue(server, site, app, error, is_cut):
     """Stop a worker whose list waits after `error`, and then two healthy successors. Check the order of the queue."""
     site.source = f"exclusive.{uuid.uuid4().hex}"
@@ -140,7 +140,7 @@ def test_new_large_messages_make_full_lists(site, app):
     assert [len(call) for call in calls] == [5, 5]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis")
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest.mark.parametrize("cause", ["length", "message"])

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 import jmsish
-from tests.interop.support import TIMEOUT, fill, on_brokers, slow
+from tests.interop.support import TIMEOUT, extended, fill, on_brokers
 from tests.support.app import run_until, take, take_bodies, wait_for
 from tests.support.worker_time import WorkerTime
 
@@ -74,7 +74,7 @@ def test_send_that_closes_the_connection_keeps_its_backoff(server, app):
     assert calls == [0, 600]
 
 
-@on_brokers("rabbitmq:quorum", *slow("artemis", "classic-defaults"))
+@on_brokers("rabbitmq:quorum", *extended("artemis", "classic-defaults"))
 @pytest.mark.parametrize("concurrency", [1, 3])
 def test_message_above_max_message_size_is_still_there_after_half_an_hour(server, app, concurrency, caplog):
     source = server.create_queue()
@@ -126,7 +126,7 @@ def declare_with_dead_letter_exchange(server, delivery_limit):
 
 
 @on_brokers("rabbitmq:quorum")
-@pytest.mark.parametrize("concurrency", [1, *slow(3)])
+@pytest.mark.parametrize("concurrency", [1, *extended(3)])
 def test_listener_does_not_wait_if_rabbitmq_will_dead_letter_the_oversized_message(server, app, concurrency, caplog):
     source, dead = declare_with_dead_letter_exchange(server, 5)
     worker = app.Worker(server.url, max_message_size=20_000)

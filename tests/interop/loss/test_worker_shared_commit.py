@@ -55,7 +55,7 @@ class TestArtemis(SharedCommitScenarios):
         assert "suspect" not in caplog.text and worker.health.failures == 0
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("broker-j")
 class TestBrokerJ(SharedCommitScenarios):
     # This one needs `queue_info`.

@@ -228,7 +228,7 @@ class ArtemisThatAnswersModified(Artemis):
         config.write_text(config.read_text().replace("?tcpSendBufferSize", setting))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_full_queue_that_answers_modified_is_a_pause(tmp_path):
     with ArtemisThatAnswersModified(tmp_path) as server:
         flow = Flow(server, "full", send_timeout=0.5)

@@ -34,7 +34,7 @@ class TestBacklogWithClientId(BacklogScenarios):
         return server.url
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis", "broker-j")
 def test_backlog_is_protected_after_a_restart_of_the_broker(server):
     kinds = ["shared", "unshared"] + ["global"] * (server.name == "artemis")
@@ -48,7 +48,7 @@ def test_backlog_is_protected_after_a_restart_of_the_broker(server):
         subscription.expect(subscription.worker(), "1")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_brokers("artemis", "broker-j")
 @pytest.mark.parametrize("kind", ["global", "shared", "unshared"])
 def test_restarted_broker_does_not_restore_a_replaced_definition(server, kind):

@@ -7,7 +7,7 @@ import pytest
 
 import jmsish
 from jmsish.cli.main import main
-from tests.interop.support import REAL_BROKERS, TIMEOUT, drain_queue, fill, on_brokers, slow
+from tests.interop.support import REAL_BROKERS, TIMEOUT, drain_queue, extended, fill, on_brokers
 from tests.support.app import wait_for
 from tests.support.cli.subscriptions import unique
 
@@ -42,13 +42,15 @@ def forward_with_refusals(server, source, **options):
 
 
 @on_brokers("artemis", "classic")
-@pytest.mark.parametrize("options", [{"batch_size": 10}, *slow({}, {"batch_size": "auto"}, {"prefetch": 0})], ids=str)
+@pytest.mark.parametrize(
+    "options", [{"batch_size": 10}, *extended({}, {"batch_size": "auto"}, {"prefetch": 0})], ids=str
+)
 def test_refused_commit_keeps_a_topics_backlog_in_order(server, options, caplog):
     assert forward_with_refusals(server, jmsish.Topic(unique("events")), **options) == BODIES
     assert "a commit did not succeed" in caplog.text
 
 
-@on_brokers(*slow("artemis"))
+@on_brokers(*extended("artemis"))
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.parametrize("batch_size", [1, 10, "shared"])
 def test_refused_commit_keeps_a_shared_subscriptions_backlog_in_order(server, concurrency, batch_size):
@@ -56,17 +58,17 @@ def test_refused_commit_keeps_a_shared_subscriptions_backlog_in_order(server, co
     assert forward_with_refusals(server, jmsish.Topic(unique("events")), **options) == BODIES
 
 
-@on_brokers(*slow("artemis", "classic"))
+@on_brokers(*extended("artemis", "classic"))
 def test_refused_commit_keeps_a_queue_in_order(server, queue):
     assert forward_with_refusals(server, queue, batch_size=10) == BODIES
 
 
-@on_brokers(*slow("artemis"))
+@on_brokers(*extended("artemis"))
 def test_refused_commit_keeps_a_queue_that_is_purged_without_consumers(server):
     assert forward_with_refusals(server, server.create_queue("purged")) == BODIES
 
 
-@on_brokers(*slow(*REAL_BROKERS))
+@on_brokers(*extended(*REAL_BROKERS))
 def test_queue_is_not_taken_for_an_exchange(server, queue, caplog):
     together = threading.Barrier(2)
     worker = jmsish.Worker(server.url)
@@ -81,7 +83,7 @@ def test_queue_is_not_taken_for_an_exchange(server, queue, caplog):
     assert "is an exchange" not in caplog.text
 
 
-@on_brokers(*slow("broker-j"))
+@on_brokers(*extended("broker-j"))
 def test_listener_on_an_exchange_handles_a_message_once_and_its_letter_stays(server, queue):
     source = f"amq.topic/{unique('orders')}"
     worker = jmsish.Worker(server.url)

@@ -10,10 +10,10 @@ import pytest
 import jmsish
 from jmsish.contrib.relay import group_sender, loop, sender
 from tests.interop.brokers import CAPACITY
-from tests.interop.support import TIMEOUT, drain_queue, not_with, on_brokers, slow, wait_until
+from tests.interop.support import TIMEOUT, drain_queue, extended, not_with, on_brokers, wait_until
 from tests.support.outbox.projects import SQLAlchemyProject
 
-BROKERS = ("artemis", "rabbitmq:quorum", *slow("rabbitmq:classic", "classic", "broker-j"))
+BROKERS = ("artemis", "rabbitmq:quorum", *extended("rabbitmq:classic", "classic", "broker-j"))
 both_orders = pytest.mark.parametrize("order", ["all", "group"])
 
 
@@ -64,7 +64,7 @@ def test_group_order_passes_a_full_queue(server, project, queue, connection, gro
     assert check_that_group_order_passes(server, project, queue, connection, stuck, groups, 6 * CAPACITY) == 0
 
 
-@on_brokers(*slow("artemis", "classic-defaults"))
+@on_brokers(*extended("artemis", "classic-defaults"))
 @pytest.mark.parametrize("groups", [2, 3000])
 def test_group_order_passes_a_queue_that_blocks(server, project, queue, connection, groups):
     """With two groups, the first attempt is a transaction, which is repeated if it times out."""
@@ -125,7 +125,7 @@ def test_late_confirmation_is_reported_and_causes_no_second_copy(server, project
     assert drain_queue(server.url, queue, 2) == ["first", "late"]
 
 
-@on_brokers("rabbitmq:quorum", *slow("rabbitmq:classic", "artemis", "classic", "broker-j-defaults"))
+@on_brokers("rabbitmq:quorum", *extended("rabbitmq:classic", "artemis", "classic", "broker-j-defaults"))
 @both_orders
 @not_with("defaults")
 def test_delayed_row_is_never_early_and_holds_up_no_other(server, project, queue, connection, order):
@@ -149,7 +149,7 @@ def test_delayed_row_is_never_early_and_holds_up_no_other(server, project, queue
     assert len(project.stored_rows()) == (server.name == "rabbitmq")
 
 
-@on_brokers(*slow("broker-j-defaults"))
+@on_brokers(*extended("broker-j-defaults"))
 @both_orders
 def test_relay_keeps_a_delayed_row_for_a_queue_that_cannot_hold_it(server, project, queue, order):
     with project.transaction() as send:
@@ -167,9 +167,9 @@ def test_relay_keeps_a_delayed_row_for_a_queue_that_cannot_hold_it(server, proje
     ("url", "mebibytes", "options"),
     [
         ("{}", 11, {}),
-        pytest.param("{}", 40, {}, marks=pytest.mark.slow),
-        pytest.param("failover:({})", 40, {}, marks=pytest.mark.slow),
-        pytest.param("failover:({})", 11, {"resend_in_flight": True}, marks=pytest.mark.slow),
+        pytest.param("{}", 40, {}, marks=pytest.mark.extended),
+        pytest.param("failover:({})", 40, {}, marks=pytest.mark.extended),
+        pytest.param("failover:({})", 11, {"resend_in_flight": True}, marks=pytest.mark.extended),
     ],
     ids=str,
 )

@@ -17,7 +17,7 @@ def test_every_order_takes_effect_once(postgres):
     assert f"{len(DECK)} kills" in result.stdout
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_benchmark_reports_results(capsys):
     relay.main("-n 600 --repeat 1 --delays 1 --backlog 600".split())
     output = capsys.readouterr().out

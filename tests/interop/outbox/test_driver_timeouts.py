@@ -9,7 +9,7 @@ from tests.support.outbox.outages import SilencingProxy
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
 from tests.support.scenarios.outbox.held_claim_scenarios import create_worker, publish_orders
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from tests.interop.outbox.pgbouncer import run_pgbouncer
 from tests.support.app import take_bodies, wait_for
 from tests.support.outbox.projects import SQLAlchemyProject
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 @pytest.fixture

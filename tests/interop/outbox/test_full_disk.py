@@ -18,7 +18,7 @@ from tests.support.app import wait_for
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
 from tests.support.scenarios.outbox.inbox_scenarios import create_billing, publish, run_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="this needs a tmpfs")]
+pytestmark = [pytest.mark.extended, pytest.mark.skipif(sys.platform != "linux", reason="this needs a tmpfs")]
 
 SERVERS = {"postgresql": PostgreSQL, "mariadb": MariaDB, "mysql8": MySQL, "sqlite": None}
 ASYNC_DRIVERS = {"postgresql": "asyncpg", "mysql": "asyncmy", "sqlite": "aiosqlite"}

@@ -173,7 +173,7 @@ def test_list_is_stored_once_after_a_kill_behind_its_commit(meters):
     meters.check()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_all_brokers
 def test_supervised_processes_are_killed_and_crash(meters):
     command = meters.start(2, list_size=50, list_wait=0.05)
@@ -198,7 +198,7 @@ def test_supervised_processes_are_killed_and_crash(meters):
     meters.check()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_all_brokers
 def test_separate_commands_are_stopped_and_killed(meters):
     commands = [meters.start(1, list_size=20) for _ in range(2)]
@@ -221,7 +221,7 @@ def test_separate_commands_are_stopped_and_killed(meters):
     meters.check()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @on_all_brokers
 @pytest.mark.parametrize(("reports", "retry"), [(False, "requeue"), (True, "requeue"), (True, "hold")])
 def test_reported_failures_and_requeued_retries_survive_kills(meters, reports, retry):

@@ -63,7 +63,7 @@ QUICK_IN_DJANGO = (
 
 
 @pytest.fixture(
-    scope="module", params=[MariaDB, pytest.param(MySQL, marks=pytest.mark.slow)], ids=["mariadb", "mysql8"]
+    scope="module", params=[MariaDB, pytest.param(MySQL, marks=pytest.mark.extended)], ids=["mariadb", "mysql8"]
 )
 def database_server(request):
     with request.param() as server:
@@ -92,17 +92,17 @@ def test_django_quickly(database_server):
     run_django_cases(database_server.new_url(), "-k", " or ".join(QUICK_IN_DJANGO))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestRelay(MySQLRelayScenarios):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestInbox(MySQLInboxScenarios):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestLists(MySQLListScenarios):
     @pytest.fixture(params=["pymysql", "asyncmy"])
     def project(self, database_server, request):
@@ -121,7 +121,7 @@ class TestServerFaults(ServerFaultScenarios):
 
 
 @pytest.mark.parametrize("user", ["shop", "root"])
-@pytest.mark.parametrize("driver", ["asyncmy", pytest.param("pymysql", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("driver", ["asyncmy", pytest.param("pymysql", marks=pytest.mark.extended)])
 def test_held_claim_is_recognised_if_the_client_gives_up_first(database_server, broker, caplog, driver, user):
     """Only root has the PROCESS privilege, and so sees the holder."""
     url, is_async = database_server.create_database(), driver == "asyncmy"
@@ -160,7 +160,7 @@ def test_send_after_a_handlers_own_rollback_in_autocommit_is_not_kept(database_s
         assert destinations == ["queue://return", "queue://commit", "queue://rollback"]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(2400)  # This runs more than 200 tests.
 def test_django(database_server):
     run_django_cases(database_server.new_url())
@@ -171,17 +171,17 @@ def create_schema(database_server):
     return lambda: database_server.create_database().rpartition("/")[2]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestSetUps(ServerSetUpScenarios):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestPlain(TenantScenarios, MySQLTransactionScenarios, ServerSessionScenarios, DelayScenarios):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestAsyncio(TenantScenarios, MySQLTransactionScenarios, ServerSessionScenarios, AsyncSessionScenarios):
     @pytest.fixture
     def project(self, database_server):
@@ -189,7 +189,7 @@ class TestAsyncio(TenantScenarios, MySQLTransactionScenarios, ServerSessionScena
             yield project
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_relay_returns_connections_to_a_pool_as_it_found_them(project, broker):
     import pymysql
 
@@ -237,7 +237,7 @@ def test_create_tables_only_warns_if_it_may_not_widen_the_column(project, caplog
     assert "until you run ALTER TABLE jmsish_outbox MODIFY message LONGBLOB" in caplog.text
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_asyncio(database_server, broker):
     url = sqlalchemy.make_url(database_server.create_database())
     engine = create_async_engine(url.set(drivername=f"{database_server.name}+asyncmy"))  # MariaDB has its own dialect

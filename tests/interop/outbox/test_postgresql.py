@@ -97,7 +97,7 @@ class TestListsQuickly:
     test_overlap = PostgreSQLListScenarios.test_overlapping_lists_wait_for_each_other_without_a_pause
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestLists(PostgreSQLListScenarios):
     @pytest.fixture(params=["psycopg", "asyncpg", "psycopg2", "pg8000"])
     def project(self, database, request):
@@ -128,12 +128,12 @@ class TestSetUps(ServerSetUpScenarios):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestSessionsAndDelays(ServerSessionScenarios, DelayScenarios):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestAsyncio(TenantScenarios, PostgreSQLTransactionScenarios, ServerSessionScenarios, AsyncSessionScenarios):
     @pytest.fixture(params=["asyncpg", "psycopg"])
     def project(self, database, request):
@@ -142,7 +142,7 @@ class TestAsyncio(TenantScenarios, PostgreSQLTransactionScenarios, ServerSession
             project.sql("DROP TABLE jmsish_outbox, jmsish_inbox, jmsish_state")
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 class TestOtherDrivers(TenantScenarios, PostgreSQLTransactionScenarios):
     @pytest.fixture(params=["psycopg2", "pg8000"])
     def project(self, database, request):
@@ -189,7 +189,7 @@ def test_handler_that_turns_read_only_in_a_function_is_called_once(project, brok
     assert (calls, project.effects) == ([1], ["a"])
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_record_is_kept_if_the_answer_to_the_inboxs_commit_is_lost(project, broker):
     with closing(SilencingProxy(project.engine.url.port, b"COMMIT")) as proxy:
         proxy.has_triggered = True
@@ -253,7 +253,7 @@ def test_django_quickly(postgres):
     run_django_cases(postgres.new_url(), "-k", " or ".join(QUICK_IN_DJANGO))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(2400)  # This runs more than 200 tests.
 def test_django(postgres):
     run_django_cases(postgres.new_url())

@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 from sqlalchemy import event, text
 
-from tests.interop.support import slow
+from tests.interop.support import extended
 from tests.support.app import run_until, wait_for
 from tests.support.outbox.outages import DatabaseAddress, SilencingProxy
 from tests.support.outbox.projects import AsyncSQLAlchemyProject, SQLAlchemyProject
@@ -70,12 +70,12 @@ def find_changed_settings(project, broker, **options):
     return dict(seen.items() - before.items())
 
 
-@on_drivers("psycopg", "asyncpg", *slow("psycopg_async", "psycopg2", "pg8000"))
+@on_drivers("psycopg", "asyncpg", *extended("psycopg_async", "psycopg2", "pg8000"))
 class TestHeldClaims(HeldClaimScenarios):
     pass
 
 
-@on_drivers("psycopg", *slow("asyncpg", "psycopg2", "pg8000"))
+@on_drivers("psycopg", *extended("asyncpg", "psycopg2", "pg8000"))
 class TestServerFaults(ServerFaultScenarios):
     pass
 
@@ -125,7 +125,7 @@ def test_wait_is_limited_without_any_new_privilege(project, broker, caplog, with
     assert find_changed_settings(project, broker, **LIST) == changed
 
 
-@on_drivers("asyncpg", *slow("psycopg", "psycopg2", "pg8000"))
+@on_drivers("asyncpg", *extended("psycopg", "psycopg2", "pg8000"))
 def test_several_sends_need_no_set_config(project, broker):
     def send_twice(context):
         context.send("invoices", "first")
@@ -155,7 +155,7 @@ def test_timeout_that_the_log_names_frees_the_claim_of_a_suspended_worker(projec
     assert project.effects == ["a"]
 
 
-@on_drivers("psycopg", *slow("asyncpg"))
+@on_drivers("psycopg", *extended("asyncpg"))
 @pytest.mark.parametrize(
     ("own", "timeout"), [("lock_timeout = 100", 60), ("statement_timeout = 500", 60), ("lock_timeout = '1h'", 0.5)]
 )
@@ -175,7 +175,7 @@ def test_timeout_without_a_holder_still_ends_at_max_pause(project, broker):
     assert project.effects == []
 
 
-@on_drivers("psycopg", *slow("psycopg_async", "psycopg2"))
+@on_drivers("psycopg", *extended("psycopg_async", "psycopg2"))
 @pytest.mark.parametrize("own", [{}, {"keepalives_count": 20}, {"keepalives": 0}], ids=str)
 def test_only_default_keepalives_of_the_drivers_socket_are_shortened(project, broker, own):
     found = []

@@ -10,7 +10,7 @@ from tests.support.scenarios.outbox.inbox_list_scenarios import ListScenarios
 from tests.support.scenarios.outbox.session_scenarios import SessionScenarios
 from tests.support.scenarios.outbox.transaction_scenarios import SQLiteTransactionScenarios
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.extended
 
 
 class TestAsyncio(SQLiteTransactionScenarios, SessionScenarios, ListScenarios):

@@ -79,7 +79,6 @@ def expect_refused_attach(client: Client, condition: str, **pattern: Any) -> Fra
     return client.expect("detach", closed=True, error=error(condition, **pattern))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("requested", "granted"), [
     ({"f": Described(TOPIC, "a.*")}, {"f": Described(TOPIC, "a.*")}),
     ({"f": Described(TOPIC_NAME, "a.*")}, {"f": Described(TOPIC_NAME, "a.*")}),
@@ -96,7 +95,6 @@ def test_filter_binds_to_topic_exchange(
     assert receive_exactly(client, 2) == ["m1", "m3"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("requested", "granted"), [
     (Described(DIRECT, "a.*"), Described(DIRECT, "a.*")), ("a.*", "a.*"),
     (Described(DIRECT_NAME, "a.*"), Described(DIRECT_NAME, "a.*")),
@@ -158,7 +156,6 @@ def test_target_key_overrides_the_subject(client: Client, server: BrokerUnderTes
     assert receive_exactly(client, 2) == ["m1", "m2"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("descriptor", "expected"), [(TOPIC, ["a.a", "a"]), (TOPIC_NAME, ["a.a", "a"]), (DIRECT, [])])
 @pytest.mark.parametrize("mode", ["move", "copy"])
 @pytest.mark.tcp
@@ -172,7 +169,6 @@ def test_subject_filter_on_a_queue(
     assert receive_exactly(client, len(expected)) == expected
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("requested", [
     Described(HEADERS, {"x-match": "all", "nested": {"a": 1}}), Described(HEADERS, {"x-match": "all", "nested": [1]}),
     Described(HEADERS, {"colour": "red"}), Described(HEADERS, []), Described(TOPIC, 7),
@@ -186,7 +182,6 @@ def test_invalid_filter_is_refused(client: Client, server: BrokerUnderTest, requ
     client.expect("attach", source=like("source", address="amq.match"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("type", ["direct", "topic", "fanout", "headers"])
 @pytest.mark.tcp
 def test_dynamic_exchange_is_deleted_with_its_link(client: Client, server: BrokerUnderTest, type: str) -> None:

@@ -174,7 +174,6 @@ def test_session_flow_before_attach_opens_the_window(server: BrokerUnderTest) ->
     assert body_of(peer.take().payload) == "m"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("frames", [2, 3])
 def test_exceeding_the_incoming_window_ends_the_session(server: BrokerUnderTest, frames: int) -> None:
     """All frames go in one write, so the broker cannot reopen the window in between."""

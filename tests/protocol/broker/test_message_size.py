@@ -55,7 +55,6 @@ def expect_refusal(client: Client, mode: str, *, number: int = 0, settled: bool 
 # --- Order of the responses
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("settled", [False, True])
 @pytest.mark.parametrize("frame", [2000, 400, 101, 7])
@@ -106,7 +105,6 @@ def send_continuation(client: Client, size: int, **fields: Any) -> None:
     client.send_frame("transfer", client.channel, bytes(size), **{"handle": 0, "more": True, **fields})
 
 
-@pytest.mark.slow
 def test_frames_after_the_close_are_discarded(configured: Configured) -> None:
     server = limited(configured)
     client = server.client()
@@ -193,7 +191,6 @@ def test_oversize_is_reported_if_the_peer_leaves_at_once(configured: Configured,
 # --- Link mode: the rest of the delivery is discarded
 
 
-@pytest.mark.slow
 def test_window_stays_open_while_discarding(configured: Configured) -> None:
     """Proton stalls the session's other senders if a partial delivery is settled and detached."""
     server = limited(configured, "link")
@@ -218,7 +215,6 @@ def test_window_stays_open_while_discarding(configured: Configured) -> None:
     assert server.take() == [] and server.take("other") == ["beside", "on"]
 
 
-@pytest.mark.slow
 def test_endless_delivery_is_rejected_after_ten_seconds(configured: Configured) -> None:
     server = limited(configured, "link")
     client = server.client()
@@ -286,7 +282,6 @@ def test_discarding_over_64_mib_closes_the_connection(answered: bool) -> None:
 # --- Pipelining
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("frame", [2000, 400])
 def test_limit_applies_to_transfers_pipelined_with_the_open(configured: Configured, frame: int, mode: str) -> None:

@@ -70,7 +70,6 @@ def test_dynamic_node_acts_as_a_queue(client: Client, server: BrokerUnderTest) -
     assert body_of(client.take().payload) == "m"
 
 
-@pytest.mark.slow
 def test_dynamic_source_with_an_address_is_refused(client: Client, server: BrokerUnderTest) -> None:
     """3.5.3: "if dynamic is set to true the address MUST NOT be set"."""
     server.require_bundled("other brokers ignore one of the two fields")

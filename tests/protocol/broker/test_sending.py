@@ -220,7 +220,6 @@ def test_exceeding_credit_detaches_the_link(client: Client, server: BrokerUnderT
 # --- Payloads
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "payload",
     [

@@ -190,7 +190,6 @@ def test_connections_share_a_subscription_by_link_name(client: Client, server: B
     assert sorted(taken) == ["m1", "m2"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["share:group:prices", "prices", "private:app:prices"])
 def test_link_name_alone_does_not_share_a_subscription(client: Client, server: BrokerUnderTest, name: str) -> None:
     """IBM MQ shares by link name and treats a bare address as a topic. This broker does neither."""

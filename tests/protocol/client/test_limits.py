@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from jmsish._api.connect import create_engine
 from jmsish._api.secrets import Secrets
 from jmsish.codec.termini import Source, Target
@@ -67,7 +65,6 @@ def test_frame_that_never_ends_closes_the_connection() -> None:
     assert "not completed within 480 s" in str(client.error)
 
 
-@pytest.mark.slow
 def test_large_prefetch_may_cross_a_detach() -> None:
     client = open_client()
     attach_receiver(client).detach(closed=True)

@@ -8,10 +8,7 @@ from tests.support.jms.api import API_VARIANTS, Api
 
 # These two pairs have each API and each transport once. CI runs them, and tox runs all four.
 MAIN_PAIRS = ("sync-tcp", "aio-vm")
-PAIRS = [
-    pytest.param(name, marks=[] if name in MAIN_PAIRS else [pytest.mark.slow, pytest.mark.repetition])
-    for name in API_VARIANTS
-]
+PAIRS = [pytest.param(name, marks=[] if name in MAIN_PAIRS else [pytest.mark.extended]) for name in API_VARIANTS]
 
 
 @pytest.fixture(params=PAIRS)

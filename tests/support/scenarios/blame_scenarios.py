@@ -206,7 +206,7 @@ class BlameScenarios:
             wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
         assert attempts == [1, 2, 1, 1]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @pytest.mark.parametrize("retry_after", [10, 4])
     def test_newer_messages_do_not_starve_a_paused_one(self, site, app, retry_after):
         """The dependency allows one call in ten seconds. It asks for that wait, or for a shorter one."""
@@ -227,7 +227,7 @@ class BlameScenarios:
                 clock.jump_to(clock.wait_until_idle().until)
         assert worker.health.dead_lettered == 0
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @pytest.mark.parametrize("options", [{}, {"list_size": 2, "list_wait": TIMEOUT}], ids=["single", "list"])
     def test_validator_pauses_with_dependency_down_but_not_with_pause_on(self, site, app, options):
         worker, errors = app.Worker(site.url), [jmsish.DependencyDown() for _ in range(3)]
@@ -248,7 +248,7 @@ class BlameScenarios:
             wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 2)
         assert take_bodies(site.url, site.dead) == ["2"]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_time_limit_after_a_failed_task_group_is_a_failed_attempt(self, site):
         async def fail():
             raise KeyError
@@ -267,7 +267,7 @@ class BlameScenarios:
                 wait_for(lambda: worker.health.dead_lettered or worker._supervisor.has_failed)
         assert worker.health.failures == 2
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @pytest.mark.parametrize("options", [{"concurrency": 4}, {"prefetch": 20}], ids=["concurrent", "prefetch"])
     def test_followers_of_a_message_that_kills_running_workers_are_not_blamed(self, site, options):
         """The workers are all past their first message, so each reads ahead when the guilty one reaches it.

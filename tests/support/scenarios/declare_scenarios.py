@@ -152,7 +152,7 @@ class QueueScenarios(DeclareFixtures):
         assert run_command(["send", declaring, name, "-m", "order"]) == 0
         assert own_queues() == ["N"]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_doctor_tries_subscriptions_and_leaves_no_queue(self, declaring, name, list_queues, capsys):
         assert run_command(["doctor", declaring]) == 0
         assert "ok   durable subscription" in capsys.readouterr().out

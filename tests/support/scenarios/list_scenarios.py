@@ -234,7 +234,7 @@ class ListScenarios:
         run_until(worker, processed=4)
         assert calls[0] == sum(calls[1:], []) == [*"abcd"] and worker.health.failures == 0
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_only_the_message_that_crashes_the_process_is_dead_lettered(self, site, tmp_path):
         bodies = [*numbers(30), "crash", *numbers(60)[30:]]
         send_backlog(site, bodies)

@@ -75,7 +75,7 @@ class ClassicQueueScenarios(CountFixtures):
         site.listen(worker, max_deliveries=3)(lambda message: None)
         run_until(worker, **{"dead_lettered" if counts else "processed": 1})
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_crash_of_the_broker_costs_the_backlog_no_attempt(self, app, site, crash_broker):
         site.send("a", "b", "c")
         crash_broker(site.source)
@@ -327,7 +327,7 @@ class ExhaustedLetterScenarios(LetterFixtures):
                     jms.send(name, "filler")
         assert (f"may delete 1 dead letter(s) that went back to /queues/{name}" in caplog.text) == copies
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_burst_of_returns_beside_a_sender_and_a_competitor(self, url, jms, name, declare, add_letters):
         declare()
         letters, ordinary, taken = [f"X{number}" for number in range(300)], [str(number) for number in range(50)], []

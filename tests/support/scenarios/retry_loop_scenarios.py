@@ -174,7 +174,7 @@ class RetryLoopScenarios:
         assert loop.invoiced == [1, 7]
         assert loop.dead == [2, 3, 4, 5, 6]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_one_failure_after_the_send_is_retried(self, loop):
         loop.send(1)
         loop.send(2)
@@ -184,7 +184,7 @@ class RetryLoopScenarios:
         assert loop.invoiced == ([1, 2] if loop.is_transacted else [1, 1, 2])
         assert loop.dead == []
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_three_failures_after_the_send_make_a_dead_letter(self, loop):
         loop.send(1)
         loop.send(2)
@@ -193,7 +193,7 @@ class RetryLoopScenarios:
         assert loop.invoiced == ([2] if loop.is_transacted else [1, 1, 1, 2])
         assert loop.dead == [1]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @pytest.mark.parametrize("failover", [False, True], ids=["restart", "failover"])
     @pytest.mark.parametrize("queue", ["invoices", "dead"])
     def test_lost_connection_loses_no_order(self, loop, queue, failover):
@@ -218,7 +218,7 @@ def wait_for_exit(process):
 class ServiceLoopScenarios(RetryLoopScenarios):
     """For the loops that run until a signal stops them."""
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @needs_sigterm
     def test_sigterm_lets_the_current_order_finish(self, loop):
         loop.send(1)

@@ -289,7 +289,7 @@ class SharedCommitScenarios:
                     pass
         assert take_bodies(site.url, site.target) == ["3"]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @pytest.mark.parametrize("engine", ["native", PROTON])
     def test_kills_and_cuts_lose_duplicate_and_reorder_nothing(self, site, engine):
         """Every third message has no group. The others have one of 40."""

@@ -102,7 +102,7 @@ class WindowScenarios:
         assert moved == BODIES[:51]
         assert sorted(left) == BODIES[51:]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_kill_loses_nothing(self, route):
         route.fill()
         assert subprocess.run([sys.executable, "-c", DYING_MOVE, *route.command], timeout=4 * TIMEOUT).returncode == 9

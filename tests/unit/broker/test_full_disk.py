@@ -52,7 +52,6 @@ def names(count):
     return [f"m{number}" for number in range(count)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("removal", ["purge", "delete", "expire", "acknowledge", "commit"])
 def test_removing_many_messages_frees_their_space(world, removal):
     fill(world, *names(60), ttl=1000)
@@ -116,7 +115,6 @@ def test_large_purge_is_written_in_pieces_even_if_it_fits(world, monkeypatch):
     assert sizes == [25, 25, 10, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("writes", range(0, 12, 3))
 def test_message_that_changes_queues_in_a_divided_write_is_in_exactly_one(world, writes):
     world.broker.declare_queue("peer")
@@ -148,7 +146,6 @@ def move_to_dead_letters(world, cause, *bodies):
 causes = pytest.mark.parametrize("cause", ["expired", "rejected", "max-delivery-attempts"])
 
 
-@pytest.mark.slow
 @causes
 @pytest.mark.parametrize("restarts", [0, 2])
 def test_move_that_does_not_fit_is_postponed(world, cause, restarts):
@@ -163,7 +160,6 @@ def test_move_that_does_not_fit_is_postponed(world, cause, restarts):
     assert (drain(world), drain(world, "DLQ"), world.rows("bodies")) == ([], ["a", "b"], 2)
 
 
-@pytest.mark.slow
 @causes
 @pytest.mark.parametrize("removal", ["purge", "acknowledge", "commit"])
 def test_removing_a_postponed_message_frees_its_space(world, cause, removal):
@@ -211,7 +207,6 @@ def saved_moves(world):
     return sum(kind == "moves" for kind, _ in world.store.load().definitions)
 
 
-@pytest.mark.slow
 @causes
 @pytest.mark.parametrize("change", SOURCE_CHANGES.values(), ids=SOURCE_CHANGES)
 def test_postponed_move_survives_a_change_of_its_source(world, cause, change):
@@ -286,7 +281,6 @@ def test_postponed_message_that_was_delivered_is_flagged_after_a_crash(world):
     assert drain(world, "DLQ") == ["seen+1", "unseen"]
 
 
-@pytest.mark.slow
 @causes
 def test_postponed_moves_use_bounded_memory_and_keep_their_order(world, cause, monkeypatch):
     monkeypatch.setattr(moves, "MAX_PENDING_BYTES", 2000)
@@ -302,7 +296,6 @@ def test_postponed_moves_use_bounded_memory_and_keep_their_order(world, cause, m
     assert world.rows("bodies") == len(remaining) + 1
 
 
-@pytest.mark.slow
 @causes
 def test_move_waits_while_there_is_no_memory_for_the_copy(world, cause, monkeypatch):
     with monkeypatch.context() as patch:
@@ -344,7 +337,6 @@ def test_annotations_that_do_not_fit_leave_the_message_flagged(world):
     assert drain(world) == ["a+1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_random_work_on_a_disk_that_fills_loses_and_duplicates_nothing(world, seed, monkeypatch):
     """Messages circle between two queues as dead letters, also while a write is in flight."""

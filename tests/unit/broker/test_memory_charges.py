@@ -54,7 +54,6 @@ def fill(sender, kind, start=0):
         sender.send("x", durable=True, settled=True, run=number % 20 == 19, **KINDS[kind](number))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_charge_covers_the_cost(world, kind):
     sender = world.connect().sender()
@@ -75,7 +74,6 @@ def test_purge_frees_groups_and_deadlines(world):
     assert (len(queue.groups.by_id), len(queue.schedule)) == (0, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transacted", [False, True])
 def test_fan_out_stays_within_the_budget(tmp_path, transacted):
     world = StoredWorld(tmp_path)

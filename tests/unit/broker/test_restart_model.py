@@ -149,7 +149,6 @@ class Operator:
         assert snapshot(world) == expected
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_restart_changes_nothing(tmp_path, seed):
     world = StoredWorld(tmp_path / "store", CONFIG, paged=bool(seed % 2))
@@ -172,7 +171,6 @@ def keys(world, exchange="shop"):
     return sorted((binding.queue, binding.key) for binding in world.broker.exchange(exchange).bindings())
 
 
-@pytest.mark.slow
 def test_start_without_the_configuration_is_no_edit_of_it(world):
     world.broker.exchange("shop").rebind(add=[("orders", "moved")], remove=[("orders", "a")])
     for world.config in (None, CONFIG):
@@ -204,7 +202,6 @@ def replace_shop(world, **settings):
     world.broker.declare_exchange("shop", "topic", **settings).bind("orders", "a")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", ["this", "0.2.0", "format 1"])
 def test_configured_exchange_that_was_replaced_keeps_its_new_type(world, release, caplog):
     applied_bindings = world.broker._catalog.configured_bindings
@@ -271,7 +268,6 @@ def stored_messages(world):
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_broker_starts_after_any_change(world, seed):
     operator = RecklessOperator(world, seed)

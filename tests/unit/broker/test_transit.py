@@ -141,7 +141,6 @@ def test_next_upload_continues_when_the_leader_gives_up(world, ending):
     assert world.broker.uploads.size == 0
 
 
-@pytest.mark.slow
 def test_upload_continues_when_consumers_make_room(world):
     world.connect().sender().send("x" * 5 * MIB)
     uploads = Upload(world), Upload(world)
@@ -153,7 +152,6 @@ def test_upload_continues_when_consumers_make_room(world):
     assert not uploads[1].waits
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("trusted", [False, True])
 def test_uploads_wait_for_a_slow_disk_instead_of_being_rejected(stored, trusted):
     uploads = [Upload(stored, trusted=trusted) for _ in range(4)]
@@ -165,7 +163,6 @@ def test_uploads_wait_for_a_slow_disk_instead_of_being_rejected(stored, trusted)
     assert [upload.answers for upload in uploads] == [[ACCEPTED]] * 4
 
 
-@pytest.mark.slow
 def test_low_max_memory_bounds_the_uploads_that_wait_for_the_disk(stored):
     stored.broker.memory.__init__(20 * MIB, 3000 * MIB)
     uploads = [Upload(stored) for _ in range(8)]
@@ -200,7 +197,6 @@ def read(world, receiver):
     return [len(delivery.payload) > 6 * MIB for delivery in receiver.take()]
 
 
-@pytest.mark.slow
 def test_downloads_that_do_not_fit_together_take_turns(stored):
     first, second = slow_receivers(stored, 2)
     assert 6 * MIB < stored.broker.memory_used() < 7 * MIB
@@ -210,14 +206,12 @@ def test_downloads_that_do_not_fit_together_take_turns(stored):
     assert stored.broker.memory_used() < MIB
 
 
-@pytest.mark.slow
 def test_consumer_that_does_not_read_only_delays_the_others(stored):
     _, second = slow_receivers(stored, 2)
     stored.advance(WAIT_SECONDS)
     assert read(stored, second) == [True]
 
 
-@pytest.mark.slow
 def test_lost_consumers_free_their_downloads(stored):
     first, second, third = slow_receivers(stored, 3)
     for lost in (second, first):

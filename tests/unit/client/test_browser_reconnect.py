@@ -22,7 +22,6 @@ def browse(rig, browser, limit=None):
     return texts
 
 
-@pytest.mark.slow
 def test_identical_messages_survive_a_cut_at_any_frame():
     for cut in every_cut(lambda rig: browse(rig, start_browsing(rig))):
         rig = CuttingRig(cut)

@@ -116,7 +116,6 @@ CLOSES: dict[str, Callable[[SessionEnv], Steps]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.TRANSACTED])
 @pytest.mark.parametrize("pair", list(itertools.combinations_with_replacement(CLOSES, 2)), ids="-".join)
 def test_both_closes_finish(pair: tuple[str, str], mode: AcknowledgeMode) -> None:
@@ -129,7 +128,6 @@ def test_both_closes_finish(pair: tuple[str, str], mode: AcknowledgeMode) -> Non
         assert env.remaining() == ["m1*2", "m2", "m3", "m4"], f"seed {seed}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["producer", "session", "connection"])
 def test_both_closes_wait_for_a_pending_send(name: str) -> None:
     for seed in range(6):
@@ -163,7 +161,6 @@ def test_offline_close_fails_pending_session_creation() -> None:
         creating.throw(begun.exception())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.TRANSACTED])
 def test_settle_while_consumer_closes(mode: AcknowledgeMode) -> None:
     """The link must stay attached until the drain completes and the unread messages are released."""

@@ -398,7 +398,6 @@ def check(name: str, cut: Any, **options: Any) -> None:
         assert remaining_messages(rig) == ["m0", "m1", "m2", "m3"], "browsing changed the queue"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CONVERSATIONS)
 def test_cut_at_every_frame(name: str) -> None:
     for cut in every_cut(CONVERSATIONS[name]):
@@ -408,7 +407,6 @@ def test_cut_at_every_frame(name: str) -> None:
             raise AssertionError(f"{name}, cut at {cut}: {type(error).__name__}: {error}") from error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["sending", "sending_async"])
 def test_cut_at_every_frame_with_resend_in_flight(name: str) -> None:
     """No send fails and no message is missing, but duplicates are allowed."""
@@ -419,7 +417,6 @@ def test_cut_at_every_frame_with_resend_in_flight(name: str) -> None:
             raise AssertionError(f"{name}, cut at {cut}: {type(error).__name__}: {error}") from error
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wait", [True, False])
 def test_rabbitmq_worker_resumes_after_any_cut(wait: bool) -> None:
     """Covers the growing prefetch, a redelivery by the broker (m5) and a local one (m8 and m9)."""

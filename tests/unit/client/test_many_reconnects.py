@@ -5,8 +5,6 @@ from __future__ import annotations
 import gc
 import logging
 
-import pytest
-
 from jmsish.client.commit import commit
 from jmsish.client.receive import receive
 from jmsish.modes import AcknowledgeMode
@@ -14,7 +12,6 @@ from tests.support.client.cutting import CuttingRig
 from tests.support.client.rig import decode, encode
 
 
-@pytest.mark.slow
 def test_memory_is_flat_over_a_thousand_reconnects() -> None:
     logging.disable(logging.CRITICAL)  # Captured log records would look like a leak.
     try:

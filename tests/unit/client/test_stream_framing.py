@@ -32,7 +32,6 @@ def sections(data: bytes) -> list[int]:
     return codes
 
 
-@pytest.mark.slow
 @given(chunks=st.lists(st.binary(max_size=300), max_size=8), frame_size=st.integers(16, 700), known=st.booleans())
 def test_parts_fill_frames_and_form_the_message(chunks: list[bytes], frame_size: int, known: bool) -> None:
     body = b"".join(chunks)

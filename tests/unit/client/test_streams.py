@@ -44,14 +44,12 @@ class StreamRig(Rig):
         return view.available, view.acquired
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT])
 def test_unread_stream_is_held_back_by_the_window(mode: AcknowledgeMode) -> None:
     rig = StreamRig(mode)
     assert rig.bytes_received < SIZE // 2 and rig.depth() == (1, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT])
 def test_settling_stops_the_transfer(mode: AcknowledgeMode) -> None:
     rig = StreamRig(mode)
@@ -66,7 +64,6 @@ def test_settling_stops_the_transfer(mode: AcknowledgeMode) -> None:
     assert rig.receive(rig.consumer_) == "m2" and rig.reader.streamed_body is None
 
 
-@pytest.mark.slow
 def test_transacted_stream_can_be_read_to_the_end() -> None:
     rig = StreamRig(AcknowledgeMode.TRANSACTED)
     reading = rig.reader.streamed_body

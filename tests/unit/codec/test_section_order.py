@@ -41,7 +41,6 @@ def is_in_order(data: bytes) -> bool:
     return True
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 50, 1 << 16])
 def test_incremental_validation_matches_whole_message(size: int) -> None:
     for codes in itertools.product(SECTIONS, repeat=3):

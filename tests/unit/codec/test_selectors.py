@@ -369,7 +369,6 @@ def try_decode(data: bytes) -> Any:
         return None
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, len(MESSAGE) - 1), st.integers(0, 255)), min_size=1, max_size=3))
 def test_mutated_message_matches_decoded_result(changes: list[tuple[int, int]]) -> None:
     changed = bytearray(MESSAGE)
@@ -384,7 +383,6 @@ def test_mutated_message_matches_decoded_result(changes: list[tuple[int, int]]) 
             assert found is Selector(text).matches(message), text
 
 
-@pytest.mark.slow
 @given(st.binary(max_size=40))
 def test_arbitrary_bytes_never_raise(binary: bytes) -> None:
     for matches in PREDICATES:

@@ -34,7 +34,6 @@ def test_discharge_matches_the_general_encoding(txn_id, fail):
     assert decode_control(payload) == Discharge(txn_id, fail)
 
 
-@pytest.mark.slow
 def test_altered_state_decodes_as_on_the_general_path():
     original = TransactionalState(b"id", ACCEPTED).encoded
     for index in range(1, len(original)):

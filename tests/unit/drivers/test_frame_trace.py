@@ -36,7 +36,6 @@ def run(trace: str, program: str = PROGRAM) -> str:
     return done.stderr
 
 
-@pytest.mark.slow
 def test_both_sides_are_traced_to_stderr() -> None:
     logged = run("frm")
     assert "client-1 -> ch 0 attach" in logged and "broker-2 <- ch 0 attach" in logged
@@ -45,7 +44,6 @@ def test_both_sides_are_traced_to_stderr() -> None:
     assert logged.rstrip().splitlines()[-1].endswith("ch 0 close"), "the trace must be flushed at exit"
 
 
-@pytest.mark.slow
 def test_secrets_are_redacted() -> None:
     logged = run("raw")
     assert "sasl-init mechanism=PLAIN initial-response=(11 bytes, not shown)" in logged
@@ -54,7 +52,6 @@ def test_secrets_are_redacted() -> None:
     assert "a body" not in run("frm")
 
 
-@pytest.mark.slow
 def test_unknown_mode_warns_once_and_disables_trace() -> None:
     logged = run("frames")
     assert logged.count("expected frm or raw") == 1 and "attach" not in logged
@@ -112,7 +109,6 @@ def exit_code(child: int) -> int:
     return codes[0]
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 def test_forked_child_keeps_tracing() -> None:
     fork = "import os\nchild = os.fork()\nif child: sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))\n"

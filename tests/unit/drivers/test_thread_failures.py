@@ -141,7 +141,6 @@ def is_responsive(toy: ToyServer) -> bool:
     return client.recv(TIMEOUT) == b"well\n"
 
 
-@pytest.mark.slow
 def test_broker_survives_failing_log_handler(toy: ToyServer, failing_log: None) -> None:
     victim = toy.connect("victim")
     victim.send(b"fault\n")
@@ -315,7 +314,6 @@ def interrupting(number: int) -> Callable[..., None]:
     return profile
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("burst", [-1.0, float("inf")])
 def test_interrupt_during_socket_write_blocks_no_peer(
     tcp: ToyServer, monkeypatch: pytest.MonkeyPatch, burst: float

@@ -350,7 +350,6 @@ def test_sender_can_settle_an_incomplete_delivery() -> None:
     assert delivery.remote_settled and not link.session.incoming
 
 
-@pytest.mark.slow
 def test_small_ranges_work_with_many_unsettled() -> None:
     peer, link = sending(credit=20_000, window=20_000)
     for _ in range(10_000):
@@ -389,7 +388,6 @@ RUNS = st.tuples(
 )
 
 
-@pytest.mark.slow
 @given(runs=st.lists(RUNS, max_size=5), cut=st.integers(0, 200))
 def test_merged_frames_report_the_same_outcomes_as_separate_ones(runs, cut):
     frames = [single_disposition((first + n) % 2**32, *rest) for first, count, *rest in runs for n in range(count)]

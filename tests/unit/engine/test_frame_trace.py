@@ -135,14 +135,12 @@ def test_reader_continues_after_a_bad_frame() -> None:
     assert traced[0].startswith("ch 2 unreadable: a frame of 14 bytes") and traced[1] == "ch 0 empty"
 
 
-@pytest.mark.slow
 @given(st.binary(max_size=80))
 def test_random_input_never_raises(data: bytes) -> None:
     list(FrameReader().feed(data))
     list(FrameReader().feed(frame(0, data)))
 
 
-@pytest.mark.slow
 @given(st.lists(st.integers(0, 300), max_size=8))
 def test_input_splits_do_not_change_the_trace(cuts: list[int]) -> None:
     data = AMQP_HEADER + attach("l", 2, "q") + transfer(2, b"payload") + EMPTY_FRAME

@@ -11,7 +11,6 @@ from tests.support.engine.pair import Pair, RawPeer, event_names, expect, receiv
 from tests.support.protocol.frames import SENDER, Raw, composite, wrap, write
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "text"),
     [
@@ -177,7 +176,6 @@ def test_frames_after_local_close_are_ignored() -> None:
     assert event_names(peer.engine) == ["CLOSED"] and peer.engine.closed
 
 
-@pytest.mark.slow
 def test_engines_are_isolated_and_do_not_leak() -> None:
     pair, other = Pair().open(), Pair().open()
     pair.server.receive(b"\x00\x00\x00\x01")

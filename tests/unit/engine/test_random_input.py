@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -134,14 +133,12 @@ def test_random_bytes_fail_cleanly(data: bytes, cuts: list[int]) -> None:
     assert_failed_cleanly(feed(data, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0])
 
 
-@pytest.mark.slow
 @given(st.binary(max_size=200), cuts)
 def test_random_bytes_after_open_fail_cleanly(data: bytes, cuts: list[int]) -> None:
     assert_failed_cleanly(feed(OPENING + BEGIN + data, cuts)[0])
     assert_failed_cleanly(feed(SASL_HEADER + data, cuts, sasl=SaslServer(["PLAIN", "ANONYMOUS"], lambda m, u, p: u))[0])
 
 
-@pytest.mark.slow
 @given(st.lists(ANY_FRAME, max_size=25), cuts)
 def test_random_frames_fail_cleanly(found: list[bytes], cuts: list[int]) -> None:
     attach = write("attach", name="a", handle=0, role=SENDER, initial_delivery_count=0)
@@ -149,7 +146,6 @@ def test_random_frames_fail_cleanly(found: list[bytes], cuts: list[int]) -> None
     assert_failed_cleanly(feed(OPENING + BEGIN + attach + b"".join(found), cuts)[0])
 
 
-@pytest.mark.slow
 @given(st.lists(ANY_FRAME, max_size=8), st.lists(st.tuples(st.integers(0, 5000), st.integers(0, 255)), max_size=6))
 def test_mutated_frames_fail_cleanly(found: list[bytes], changes: list[tuple[int, int]]) -> None:
     data = bytearray(OPENING + BEGIN + b"".join(found))
@@ -158,7 +154,6 @@ def test_mutated_frames_fail_cleanly(found: list[bytes], changes: list[tuple[int
     assert_failed_cleanly(feed(bytes(data), [])[0])
 
 
-@pytest.mark.slow
 @given(st.lists(VALID_FRAME, max_size=30), cuts)
 def test_input_splits_do_not_change_the_result(found: list[bytes], cuts: list[int]) -> None:
     data = OPENING + BEGIN + write("attach", name="in", handle=0, role=SENDER, initial_delivery_count=0)

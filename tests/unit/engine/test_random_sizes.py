@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -22,7 +21,6 @@ def buffered_size(delivery: Any) -> int:
     return sum(map(len, delivery.parts or ())) + gathered
 
 
-@pytest.mark.slow
 @given(
     limit=st.integers(1, 20),
     early=st.booleans(),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from typing import Any
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -125,7 +124,6 @@ class Traffic:
                 assert 0 <= one.remote_left <= other.incoming_left, "the sender overestimates the window"
 
 
-@pytest.mark.slow
 @given(
     st.randoms(use_true_random=False),
     st.integers(1, 40),

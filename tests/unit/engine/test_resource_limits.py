@@ -162,7 +162,6 @@ def test_unread_echo_replies_are_bounded(server: bool) -> None:
     assert peer.close() == (LIMIT, "the peer requested more than 10000 bytes of replies without reading them")
 
 
-@pytest.mark.slow
 @BOTH
 def test_read_echo_replies_are_unlimited(server: bool) -> None:
     peer = LimitedPeer(server, max_reply_bytes=1000)
@@ -172,7 +171,6 @@ def test_read_echo_replies_are_unlimited(server: bool) -> None:
         assert peer.read_names() == ["flow"]
 
 
-@pytest.mark.slow
 @BOTH
 def test_empty_frames_use_no_memory(server: bool) -> None:
     peer = LimitedPeer(server)
@@ -224,7 +222,6 @@ def with_unsettled(count: int) -> tuple[RawPeer, EngineSession]:
     return peer, session
 
 
-@pytest.mark.slow
 def test_repeated_unsettled_ranges_end_the_session() -> None:
     peer, session = with_unsettled(5000)
     replies: list[Frame] = []
@@ -236,7 +233,6 @@ def test_repeated_unsettled_ranges_end_the_session() -> None:
     assert "without settling them" in end.description and peer.engine.error is None
 
 
-@pytest.mark.slow
 def test_cumulative_settlement_is_allowed() -> None:
     """Simple clients always settle from the first delivery-id."""
     peer, session = with_unsettled(3000)
@@ -311,7 +307,6 @@ def test_zero_width_array_length_is_limited(code: int) -> None:
     assert len(decode_plain(b"\xe0" + bytes((2, 16, code)))[0]) == 16
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("code", [0x40, 0x45])
 def test_decoded_size_is_proportional_to_input(code: int) -> None:
     data = zero_width_arrays(5_000, 16, code)

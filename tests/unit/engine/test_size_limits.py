@@ -150,7 +150,6 @@ def test_discard_limit_is_reported_once() -> None:
     assert event_names(peer.engine) == ["OVERSIZE_ENDED"] and delivery.complete
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "count"), [(0, 5_000), (2, 5_000), (2, 499)])
 def test_tiny_frames_have_no_memory_overhead(size: int, count: int) -> None:
     peer, link = receiving(max_message_size=1 << 20, incoming_window=1000)

@@ -48,7 +48,6 @@ def test_pending_output_is_bounded() -> None:
     assert [delivery.payload for delivery in received] == [PAYLOAD, b"behind it"]
 
 
-@pytest.mark.slow
 def test_large_messages_of_two_sessions_take_turns() -> None:
     pair, sender, _ = linked(incoming_window=2048)
     second, _ = pair.link(pair.begin()[0], "second")
@@ -62,7 +61,6 @@ def test_large_messages_of_two_sessions_take_turns() -> None:
     assert turns[:3] == [{0}, {1}, {0}] and len(expect(pair.server, events.DELIVERED, events.DELIVERED)) == 2
 
 
-@pytest.mark.slow
 def test_large_delivery_uses_one_buffer() -> None:
     pair, sender, receiver = linked(incoming_window=2048)
     delivery = sender.send(PAYLOAD)
@@ -80,7 +78,6 @@ def test_large_delivery_uses_one_buffer() -> None:
     assert whole.payload == PAYLOAD
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("head", [0, 1, FRAME - 1, FRAME, 3 * FRAME + 5])
 @pytest.mark.parametrize("start", [0, 7])
 def test_prefix_and_payload_arrive_joined(head: int, start: int) -> None:
@@ -238,7 +235,6 @@ def paused_stream() -> tuple[Pair, Link, Link, Delivery, IncomingStream]:
     return pair, sender, receiver, delivery, delivery.stream
 
 
-@pytest.mark.slow
 def test_reading_completes_the_stream() -> None:
     pair, sender, receiver, delivery, incoming = paused_stream()
     read = bytearray()

@@ -118,7 +118,6 @@ def test_simple_and_general_paths_agree() -> None:
     assert link.credit == 1000 - number
 
 
-@pytest.mark.slow
 def test_handles_above_255_work() -> None:
     pair = Pair().open()
     session, other = pair.begin()
@@ -213,7 +212,6 @@ def test_sessions_do_not_mix() -> None:
         assert event[2].payload.decode().split()[0] == event[1].name == event[2].link.name
 
 
-@pytest.mark.slow
 def test_hundred_megabytes_arrive_whole() -> None:
     """Copying the buffer for every read would take minutes."""
     pair = Pair(client={"max_frame_size": 1 << 16}, server={"max_frame_size": 1 << 16}).open()

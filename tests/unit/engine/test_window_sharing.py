@@ -100,7 +100,6 @@ def test_pipelined_session_shares_too() -> None:
     assert session.share is not None and far.share is not None and session.share.widest == far.incoming_window
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("window", [16, 2 * MAX_LARGE_FRAMES, 4 * MAX_LARGE_FRAMES, WINDOW, 1024, 2048])
 def test_unread_stream_does_not_block_small_messages(window: int) -> None:
     """With wide windows the receiver has more room than it advertised, and must reopen by the advertised size."""
@@ -209,7 +208,6 @@ def test_without_sharing_the_whole_window_is_used() -> None:
     assert session.share is None and session.remote_left == 0
 
 
-@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(
     window=st.sampled_from([1, 2, 3, 40, 128, 1024]),

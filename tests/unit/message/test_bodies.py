@@ -365,31 +365,26 @@ NESTED = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(st.none() | st.text(st.characters(exclude_categories=["Cs"]), max_size=1000))
 def test_text_round_trip(text: str | None) -> None:
     assert round_trip(TextMessage(text)).text == text
 
 
-@pytest.mark.slow
 @given(st.binary(max_size=1000))
 def test_bytes_round_trip(binary: bytes) -> None:
     assert round_trip(BytesMessage(binary)).data == binary
 
 
-@pytest.mark.slow
 @given(st.dictionaries(NAMES, SINGLE, max_size=8))
 def test_map_round_trip(body: dict[str, Any]) -> None:
     assert round_trip(MapMessage(body)).body == body
 
 
-@pytest.mark.slow
 @given(st.lists(SINGLE, max_size=8))
 def test_stream_round_trip(body: list[Any]) -> None:
     assert round_trip(StreamMessage(body)).body == body
 
 
-@pytest.mark.slow
 @given(NESTED)
 def test_object_round_trip(value: Any) -> None:
     assert round_trip(ObjectMessage(value)).body == value

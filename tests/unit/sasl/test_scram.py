@@ -51,7 +51,6 @@ def identity(pair: Pair) -> tuple[Any, ...]:
     return next((event[1:] for event in received if event[0] == events.AUTHENTICATED), ())
 
 
-@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize("name", ["u", "a=b,c", "Jürgen", "ⅸ"])
 def test_password_is_proven_and_not_sent(mechanism: str, name: str) -> None:
@@ -62,7 +61,6 @@ def test_password_is_proven_and_not_sent(mechanism: str, name: str) -> None:
     assert outcome.code == 0 and outcome.additional_data.startswith(b"v=")
 
 
-@pytest.mark.slow
 @BOTH
 def test_stored_key_replaces_the_password(mechanism: str) -> None:
     users = {"u": user_with_key(mechanism, "secret", 5000)}
@@ -92,7 +90,6 @@ def test_forbidden_characters_fall_back_to_plain() -> None:
     assert identity(pair) == ("u", "PLAIN")
 
 
-@pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize(
     "make_user", [lambda mechanism: User("secret"), lambda mechanism: user_with_key(mechanism, "secret", 6000)]
@@ -267,7 +264,6 @@ def test_malformed_key_raises(text: str, reason: str) -> None:
     assert not any(part in str(raised.value) for part in GOOD[1:])
 
 
-@pytest.mark.slow
 def test_library_is_imported_only_for_an_exchange() -> None:
     program = """
 import sys, jmsish

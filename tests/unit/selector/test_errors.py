@@ -192,7 +192,6 @@ def test_nesting_up_to_limit_works(text: str, selected: bool) -> None:
     assert Selector(text).select({"a": 1}.get) is selected
 
 
-@pytest.mark.slow
 def test_siblings_do_not_add_to_depth() -> None:
     for part in (
         "(a = 1)",
@@ -218,7 +217,6 @@ LONG = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", LONG, ids=lambda text: text[:12])
 def test_long_and_flat_selectors_work(text: str) -> None:
     assert len(text) < LENGTH_LIMIT
@@ -243,7 +241,6 @@ HOSTILE = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("text", HOSTILE, ids=lambda text: text[:10])
 def test_huge_token_gives_short_error(text: str) -> None:
     assert len(str(assert_invalid(text))) < 400
@@ -259,7 +256,6 @@ def test_like_does_not_backtrack() -> None:
 # Parser and value semantics.
 
 
-@pytest.mark.slow
 def test_lark_is_imported_with_the_first_selector() -> None:
     program = (
         "import sys, jmsish; assert 'lark' not in sys.modules;"

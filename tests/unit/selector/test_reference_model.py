@@ -6,7 +6,6 @@ import fnmatch
 import re
 from typing import Any
 
-import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -217,7 +216,6 @@ def evaluate(expression: Expression, message: dict[str, Any]) -> Any:
 # -- properties --------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @settings(max_examples=examples(400))
 @given(CONDITIONS, MESSAGES)
 @example(("=", ("-", ("name", "a"), ("value", 1)), ("value", 2**63 - 1)), {"a": -(2**63)})
@@ -229,7 +227,6 @@ def test_compiled_selector_matches_reference(condition: Expression, message: dic
         assert Selector(f"NOT ({text})").select(message.get) is (value is False), text
 
 
-@pytest.mark.slow
 @given(CONDITIONS, MESSAGES)
 def test_encoded_and_decoded_messages_agree(condition: Expression, message: dict[str, Any]) -> None:
     selector = Selector(render(condition))
@@ -247,7 +244,6 @@ def test_like_matches_regex_and_fnmatch(pattern: str, text: str) -> None:
     assert compile_pattern(pattern, None)(text) is fnmatch.fnmatchcase(text, shell)
 
 
-@pytest.mark.slow
 @given(st.text(max_size=10), st.sampled_from("!\\%_'x"))
 def test_escaped_pattern_matches_literally(text: str, escape: str) -> None:
     pattern = "".join([escape + char if char in ("%", "_", escape) else char for char in text])
@@ -256,7 +252,6 @@ def test_escaped_pattern_matches_literally(text: str, escape: str) -> None:
     assert not matches(text + "x")
 
 
-@pytest.mark.slow
 @given(st.one_of(VALUES, st.none()))
 def test_any_literal_is_read_back(value: Any) -> None:
     if value is None:
@@ -267,7 +262,6 @@ def test_any_literal_is_read_back(value: Any) -> None:
     assert not predicate(Selector(f"a <> {text}"))(encode_foreign({"a": value}), 0)
 
 
-@pytest.mark.slow
 @settings(max_examples=examples(300))
 @given(
     st.lists(

@@ -54,7 +54,6 @@ async def test_close_is_idempotent(api: Api, lost: bool) -> None:
         await resource.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("parent", ["session", "connection"])
 @pytest.mark.parametrize("mode", ["auto", "transacted"])
 async def test_close_after_parent_close_succeeds(api: Api, mode: str, parent: str) -> None:
@@ -142,7 +141,6 @@ async def test_messages_stay_readable_after_close(api: Api) -> None:
     assert created.body == {"x": 1, "y": 2}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["session", "connection"])
 @pytest.mark.parametrize("mode", ["auto", "client", "individual", "transacted", "dups_ok"])
 async def test_acknowledge_fails_after_close(api: Api, mode: str, target: str) -> None:
@@ -156,7 +154,6 @@ def close_target(env: Env, consumer: Any, target: str) -> Any:
     return {"consumer": consumer, "session": env.session, "connection": env.connection}[target]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["receive", "receive_body", "iteration"])
 @pytest.mark.parametrize("target", ["consumer", "session", "connection"])
 async def test_close_unblocks_receive(api: Api, target: str, how: str) -> None:
@@ -176,7 +173,6 @@ async def test_close_unblocks_receive(api: Api, target: str, how: str) -> None:
     assert await waiting is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["consumer", "session", "connection"])
 async def test_listener_can_use_connection_while_close_waits(api: Api, target: str) -> None:
     env = await create_env(api, "auto", "m1", start=False)
@@ -215,7 +211,6 @@ async def test_listener_can_use_connection_while_close_waits(api: Api, target: s
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["session", "connection"])
 async def test_close_waits_for_listener_blocked_in_send(api: Api, target: str) -> None:
     api.start_broker().declare_queue("small", max_messages=1, overflow="block")
@@ -303,7 +298,6 @@ async def test_listener_can_close_its_consumer(api: Api) -> None:
     assert api.observe("results").bodies == ["m1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["acknowledge", "commit", "rollback", "recover"])
 async def test_consumer_close_leaves_deliveries_unsettled(api: Api, ending: str) -> None:
     env = await create_env(api, "client" if ending in ("acknowledge", "recover") else "transacted", "m1 m2 m3")
@@ -354,7 +348,6 @@ async def test_each_session_close_redelivers_unacknowledged(api: Api) -> None:
         await expect(await env.consumer(), f"m1[R{count}]")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["producer", "session", "connection"])
 async def test_close_waits_for_asynchronous_sends(api: Api, target: str) -> None:
     env = await create_env(api, "auto")

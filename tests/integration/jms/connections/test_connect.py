@@ -59,7 +59,6 @@ async def test_unknown_vm_broker_error_lists_running_brokers(api: Api) -> None:
 USERS = {"users": {"alice": {"password": "secret"}}}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "credentials", [{}, {"username": "alice", "password": "wrong"}, {"username": "eve", "password": "secret"}]
 )
@@ -86,7 +85,6 @@ async def test_scram_is_the_default_over_tcp(api: Api, monkeypatch: pytest.Monke
     assert mechanisms == ["SCRAM-SHA-512" if api.transport == "tcp" else "PLAIN", *others]
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_tls(api: Api) -> None:
     server, client = tls_contexts()
@@ -98,7 +96,6 @@ async def test_tls(api: Api) -> None:
     await expect(await session.create_consumer(session.create_queue("orders")), "m1 none")
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_tls_verifies_by_default(api: Api) -> None:
     server, _ = tls_contexts()
@@ -141,7 +138,6 @@ def foreign_server(data: bytes) -> Iterator[int]:
     assert not server.is_alive(), "the client left its socket open"
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize(
     ("data", "name"),
@@ -158,7 +154,6 @@ async def test_wrong_protocol_is_named(api: Api, foreign_server: int, data: byte
     assert name in str(error)
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize(
     "data",

@@ -25,7 +25,6 @@ from tests.support.jms.blocking import Blocking
 from tests.support.jms.steps import connect_timeout_error, result_or_error, send
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize(
     ("scheme", "server", "expected"),
@@ -151,7 +150,6 @@ async def test_rejected_open_names_the_stage(api: Api) -> None:
     assert str(api.listener.port) in str(error)
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize("bad_token", [None, "", 7, b"bytes", "a token", LookupError("secret")], ids=repr)
 async def test_token_failure_on_reconnect_is_retried(
@@ -181,7 +179,6 @@ async def test_token_failure_on_reconnect_is_retried(
     assert len(refused) == 1 and "(stage: SASL)" in refused[0] and "secret" not in caplog.text
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_missing_ca_file_on_reconnect_is_retried(api: Api, tmp_path: Path) -> None:
     """The file can be briefly absent during certificate rotation."""

@@ -33,7 +33,6 @@ async def ignore_message(message: Any) -> None:
 # Threads
 
 
-@pytest.mark.slow
 async def test_connection_and_destination_are_thread_safe(api: Api) -> None:
     connection = await api.connect()
     orders = jmsish.Queue("orders")
@@ -56,7 +55,6 @@ async def test_connection_and_destination_are_thread_safe(api: Api) -> None:
     await api.observe("orders").wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("use", ["send", "receive", "create_producer", "create_consumer", "recover"])
 async def test_concurrent_session_use_names_both_callers(api: Api, use: str) -> None:
     env = await create_env(api, "auto")
@@ -95,7 +93,6 @@ async def test_concurrent_receive_is_rejected(api: Api) -> None:
     await env.queue.assert_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["consumer", "session", "connection"])
 async def test_close_from_another_thread(api: Api, target: str) -> None:
     env = await create_env(api, "auto")
@@ -209,7 +206,6 @@ async def test_setting_listener_fails_during_receive(api: Api) -> None:
     assert message is not None and describe(message) == "m1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["aio-vm", "aio-tcp"], indirect=True)
 @pytest.mark.parametrize("use", ["receive", "receive_no_wait", "send", "create_producer"])
 async def test_session_is_usable_right_after_listener_removal(

@@ -64,7 +64,6 @@ async def busy_session(connection, queue):
     return session, await session.create_producer(queue)
 
 
-@pytest.mark.slow
 @over_tcp
 async def test_connection_close_on_a_silent_network_has_one_deadline(api, network):
     connection = await api.connect(network.url)
@@ -97,7 +96,6 @@ async def test_session_close_does_not_wait_request_timeout_for_its_rollback(api,
         await connection.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("call", ["commit", "rollback"])
 @over_tcp
 async def test_ending_a_transaction_on_a_silent_network_has_one_deadline(api, network, call):
@@ -202,7 +200,6 @@ async def test_stuck_listeners_share_one_close_timeout(api, monkeypatch):
     assert connection.is_closed
 
 
-@pytest.mark.slow
 async def test_close_gives_up_on_a_stuck_completion_callback(api):
     connection = await api.connect()
     release = threading.Event() if isinstance(connection, Blocking) else asyncio.Event()
@@ -227,7 +224,6 @@ async def test_close_gives_up_on_a_stuck_completion_callback(api):
     assert connection.is_closed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("timeout", "error"), [("soon", TypeError), (True, TypeError), (-1, ValueError), (float("nan"), ValueError)]
 )
@@ -243,7 +239,6 @@ async def test_receive_validates_its_timeout_while_a_message_is_prefetched(api, 
     assert (await consumer.receive()).body == "kept"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("api", ["aio-tcp"], indirect=True)
 @pytest.mark.parametrize("subject", ["connect", "connection", "session", "consumer"])
 @pytest.mark.parametrize("is_cancelled", [True, False])

@@ -11,7 +11,7 @@ from tests.support.drivers.mute import MutableProxy
 from tests.support.hurry import give_up_after
 from tests.support.jms.api import tcp_only
 
-pytestmark = [tcp_only, pytest.mark.slow]
+pytestmark = tcp_only
 
 
 @pytest.fixture

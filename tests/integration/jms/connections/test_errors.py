@@ -75,7 +75,6 @@ async def invalid_calls(api: Api) -> dict[str, tuple[type[Exception], Callable[[
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "case",
     [

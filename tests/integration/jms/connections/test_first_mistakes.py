@@ -20,7 +20,6 @@ def test_short_class_name_gets_a_hint(module, name, meant):
         getattr(module, name)
 
 
-@pytest.mark.slow
 def test_python_adds_no_other_suggestion():
     result = subprocess.run([sys.executable, "-c", "import jmsish; jmsish.Consumer"], capture_output=True, text=True)
     assert result.stderr.endswith("returns a MessageConsumer\n")

@@ -34,7 +34,6 @@ async def test_each_connect_calls_the_function(api, url, mechanism):
         await api.connect(url, **options)
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_reconnect_outlasts_a_failing_function_and_a_stale_password(api, url):
     results = iter([SECRET, LookupError(), "stale", SECRET])
@@ -98,7 +97,6 @@ def fetch_off_the_loop():
     return SECRET
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("password", [fetch, lambda: fetch(), fetch_off_the_loop])
 def test_asyncio_worker_and_template(url, password):
     async def request():

@@ -93,7 +93,6 @@ def authenticate(mechanism: str, response: bytes | None) -> str | None:
 # Tokens.
 
 
-@pytest.mark.slow
 @tcp_only
 @tcp_and_tls
 @pytest.mark.parametrize("mechanism", ["OAUTHBEARER", "XOAUTH2"])
@@ -151,7 +150,6 @@ async def test_vm_transport_does_not_fetch_a_token(api: Api) -> None:
         await send(await api.connect(token=lambda: pytest.fail("token was fetched")), "orders", "m1")
 
 
-@pytest.mark.slow
 @tcp_only
 @tcp_and_tls
 async def test_slow_authenticator_does_not_block_others(api: Api, endpoint: Endpoint) -> None:
@@ -194,7 +192,6 @@ async def test_authenticator_error_rejects_the_login(
 # Passwords.
 
 
-@pytest.mark.slow
 @tcp_only
 @tcp_and_tls
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
@@ -226,7 +223,6 @@ async def test_cleartext_secrets_require_loopback(api: Api, files: Path, monkeyp
     await endpoint.connect(token=lambda: "good", allow_cleartext=True)
 
 
-@pytest.mark.slow
 @tcp_only
 @tcp_and_tls
 async def test_users_file_is_reloaded_on_change(
@@ -255,7 +251,6 @@ async def test_users_file_is_reloaded_on_change(
 # Certificates.
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_client_certificate_login(api: Api, files: Path) -> None:
     endpoint = Endpoint(api, "tls", files)
@@ -273,7 +268,6 @@ async def test_client_certificate_login(api: Api, files: Path) -> None:
     assert "localhost" in text and "TLS" in text and "handshake failure" in text
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize("form", ["amqps://{}@localhost:{}", "failover:(amqps://{}@localhost:{})"])
 async def test_user_without_a_password_logs_in_by_certificate_or_else_empty_password(
@@ -293,7 +287,6 @@ async def test_user_without_a_password_logs_in_by_certificate_or_else_empty_pass
         await api.connect(form.format("eve:", endpoint.listener.port), **tls)
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_password_takes_precedence_over_certificate(api: Api, files: Path) -> None:
     api.start_broker(config={"users": {"bob": {"password": "secret"}}})
@@ -304,7 +297,6 @@ async def test_password_takes_precedence_over_certificate(api: Api, files: Path)
     assert sorted(map(str, endpoint.identities())) == ["alice", "bob"]
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize(
     ("options", "text"),
@@ -322,7 +314,6 @@ async def test_untrusted_server_certificate(api: Api, files: Path, options: dict
     assert f"cannot connect to localhost:{endpoint.listener.port}: TLS: the {text}" in error
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize("options", [{"tls_verify": False}, {"tls_verify_host": False}])
 async def test_verification_can_be_disabled(api: Api, files: Path, options: dict[str, Any]) -> None:
@@ -330,7 +321,6 @@ async def test_verification_can_be_disabled(api: Api, files: Path, options: dict
     await endpoint.connect(tls_server_name="other.example", **options)
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize(
     ("options", "text"),
@@ -350,7 +340,6 @@ async def test_invalid_tls_files_are_named(api: Api, files: Path, options: dict[
         await endpoint.connect(ssl_context=context)
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize("template", ["{}", "failover:({})", "failover:({0},{0})"])
 async def test_ssl_context_requires_a_tls_url(api: Api, files: Path, template: str) -> None:
@@ -365,7 +354,6 @@ async def test_ssl_context_requires_a_tls_url(api: Api, files: Path, template: s
     await api.connect(f"failover:({plain.url},amqps://localhost:{secure.port})", ssl_context=context)
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_server_certificate_is_reloaded_on_change(
     api: Api, files: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
@@ -390,7 +378,6 @@ async def test_server_certificate_is_reloaded_on_change(
     await expect(await session.create_consumer(session.create_queue("orders")), "m1 none")
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_alpn_and_client_tls_defaults(api: Api, files: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     negotiated: list[Any] = []
@@ -487,7 +474,6 @@ async def test_invalid_listener_tls_settings(api: Api, files: Path, settings: di
 # Secrets
 
 
-@pytest.mark.slow
 @tcp_only
 @tcp_and_tls
 @pytest.mark.parametrize("trace", ["frm", "raw"])

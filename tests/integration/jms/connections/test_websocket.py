@@ -67,14 +67,12 @@ async def check_messaging(api: Api, url: str, **options: Any) -> None:
     assert api.broker.connections() == []
 
 
-@pytest.mark.slow
 @ws_and_wss
 async def test_messaging(api: Api, secure: bool) -> None:
     url, options = listen(api, secure)
     await check_messaging(api, url, **options)
 
 
-@pytest.mark.slow
 @ws_and_wss
 @pytest.mark.parametrize("path", ["/", "/$servicebus/websocket", "/a/b?"])
 async def test_any_path_and_short_scheme_are_accepted(api: Api, secure: bool, path: str) -> None:
@@ -82,7 +80,6 @@ async def test_any_path_and_short_scheme_are_accepted(api: Api, secure: bool, pa
     await send(await api.connect(url.removeprefix("amqp") + path, **options), "orders", "m1")
 
 
-@pytest.mark.slow
 @ws_and_wss
 async def test_proxy_with_credentials(api: Api, secure: bool, proxy: Callable[..., Proxy]) -> None:
     url, options = listen(api, secure)
@@ -92,7 +89,6 @@ async def test_proxy_with_credentials(api: Api, secure: bool, proxy: Callable[..
     assert request.startswith(b"CONNECT localhost:") and b"Proxy-Authorization: Basic " in request
 
 
-@pytest.mark.slow
 async def test_proxy_without_websocket(api: Api, proxy: Callable[..., Proxy]) -> None:
     http_proxy = proxy()
     await check_messaging(api, api.listener.url, proxy=http_proxy.url)
@@ -154,7 +150,6 @@ async def test_http_error_shows_status_and_body(api: Api) -> None:
     assert text.endswith("WebSocket: the server answered HTTP 404 Not Found: wrong path")
 
 
-@pytest.mark.slow
 async def test_untrusted_certificate(api: Api) -> None:
     url, _ = listen(api, True)
     text = str(await connect_error(api, url, ssl_context=ssl.create_default_context()))

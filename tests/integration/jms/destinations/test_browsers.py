@@ -17,7 +17,6 @@ async def browse(browser: Any) -> list[str]:
     return [describe(message) async for message in browser]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "client", "dups_ok", "individual", "transacted"])
 async def test_browsing_does_not_consume(api: Api, mode: str) -> None:
     env = await create_env(api, mode, numbered(1, 5))

@@ -24,7 +24,6 @@ async def send(env: Any, destination: Any, *messages: tuple[str, str | None]) ->
     await producer.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", SUBSCRIPTION_TYPES)
 @pytest.mark.parametrize("type", TYPES)
 async def test_subscribe_by_exchange_name(api: Api, type: str, subscription_type: str) -> None:
@@ -36,7 +35,6 @@ async def test_subscribe_by_exchange_name(api: Api, type: str, subscription_type
     await expect(consumer, "m1 none" if type == "direct" else "m1 m2 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", SUBSCRIPTION_TYPES)
 @pytest.mark.parametrize("type", ["direct", "topic"])
 async def test_topic_address_with_key(api: Api, type: str, subscription_type: str) -> None:
@@ -61,7 +59,6 @@ async def test_queue_address_with_key_subscribes_each_consumer(api: Api, type: s
     assert exchange.bindings() == [] and api.broker.subscriptions() == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("type", TYPES)
 async def test_selector_and_no_local(api: Api, type: str) -> None:
     api.broker.declare_exchange("prices", type)
@@ -77,7 +74,6 @@ async def test_selector_and_no_local(api: Api, type: str) -> None:
     await expect(consumer, "m2 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("type", TYPES)
 async def test_durable_subscription_retains_messages(api: Api, type: str) -> None:
     api.broker.declare_exchange("prices", type)

@@ -81,7 +81,6 @@ class Event:
             await asyncio.wait_for(self._event.wait(), 30)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("type", TYPES)
 async def test_rebind_under_load_keeps_every_message_in_order(api: Api, type: str) -> None:
     env = ExchangeEnv(api, type)
@@ -118,7 +117,6 @@ async def test_exception_discards_changes(api: Api) -> None:
     assert [binding.queue for binding in env.exchange.bindings()] == ["q1"] and not env.exchange.is_frozen
 
 
-@pytest.mark.slow
 async def test_repeated_freezes_do_not_starve_publishers(api: Api) -> None:
     env = ExchangeEnv(api)
     producer = await env.producer()

@@ -82,7 +82,6 @@ async def test_next_owner_gets_redeliveries_first(api: Api) -> None:
     await expect(second, "1[R2] 2 4 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("prefetch", [1000, 1, 0])
 async def test_each_group_has_one_consumer(api: Api, prefetch: int) -> None:
     env = await create_env(api, "auto")

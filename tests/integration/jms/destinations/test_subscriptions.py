@@ -104,7 +104,6 @@ async def test_shared_durable_is_scoped_by_client_id(api: Api) -> None:
     await expect_retained(api, "alice", "shared durable", "m1 m2")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", DURABLE_TYPES)
 async def test_durable_retains_messages_until_unsubscribed(api: Api, subscription_type: str) -> None:
     env = await create_client(api, "alice")
@@ -125,7 +124,6 @@ async def test_durable_retains_messages_until_unsubscribed(api: Api, subscriptio
     await expect(await last.subscribe(subscription_type), "none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", DURABLE_TYPES)
 async def test_durable_survives_connection_loss(api: Api, subscription_type: str) -> None:
     env = await create_client(api, "alice", "client", cuttable=True)
@@ -161,7 +159,6 @@ async def test_unshared_durable_allows_one_consumer(api: Api) -> None:
     await expect(await other.subscribe("durable"), "none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", ["shared", "shared durable"])
 @pytest.mark.parametrize("client_id", ["alice", None])
 async def test_shared_delivers_each_message_once(api: Api, subscription_type: str, client_id: str | None) -> None:
@@ -208,13 +205,11 @@ CHANGES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("change", CHANGES)
 async def test_changed_settings_recreate_durable(api: Api, change: str) -> None:
     await assert_recreated(api, "durable", *CHANGES[change])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("change", ["topic", "selector", "selector dropped"])
 @pytest.mark.parametrize("client_id", ["alice", None])
 async def test_changed_settings_recreate_shared_durable(api: Api, change: str, client_id: str | None) -> None:
@@ -248,7 +243,6 @@ async def test_same_settings_keep_the_subscription(api: Api, subscription_type: 
     await expect(await env.subscribe(subscription_type, prefetch=0, **options), "m1 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", ["shared", "shared durable"])
 @pytest.mark.parametrize("change", [{"topic": "sports"}, {"selector": "colour = 'blue'"}, {"selector": None}])
 async def test_active_shared_rejects_different_settings(
@@ -265,7 +259,6 @@ async def test_active_shared_rejects_different_settings(
     await other.subscribe(subscription_type, selector="colour = 'red'")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("first", "second"), [("durable", "shared durable"), ("shared durable", "durable")])
 @pytest.mark.parametrize("active", [True, False])
 async def test_shared_and_unshared_durable_names_conflict(api: Api, first: str, second: str, active: bool) -> None:
@@ -345,7 +338,6 @@ async def test_unsubscribe_fails_with_remote_consumer(api: Api) -> None:
     await other.session.unsubscribe("s")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", DURABLE_TYPES)
 @pytest.mark.parametrize("mode", ["client", "transacted", "individual"])
 async def test_unsubscribe_fails_with_unsettled_messages(api: Api, subscription_type: str, mode: str) -> None:
@@ -370,7 +362,6 @@ async def test_unsubscribe_fails_for_unknown_name(api: Api) -> None:
     assert is_error(await result_or_error(env.session.unsubscribe("s")), jmsish.InvalidDestinationError)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", NAMED_TYPES)
 @pytest.mark.parametrize("name", ["a", "x" * 128, "Az09_.-", "-.", "..", "käse und brot", "a/b:c#d*%25?"])
 async def test_valid_names(api: Api, subscription_type: str, name: str) -> None:
@@ -394,7 +385,6 @@ async def test_invalid_names(api: Api, subscription_type: str) -> None:
             await env.subscribe(subscription_type, name=name)  # type: ignore[arg-type]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", SUBSCRIPTION_TYPES)
 async def test_selector_is_applied_on_publish(api: Api, subscription_type: str) -> None:
     env = await create_client(api, "alice", "client")

@@ -28,7 +28,6 @@ def is_error(result: Any, *error_types: type[jmsish.JMSError]) -> bool:
 DELETED_ERRORS = (jmsish.InvalidDestinationError, jmsish.IllegalStateError)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("destination_type", DESTINATION_TYPES)
 async def test_lives_as_long_as_its_connection(api: Api, destination_type: str) -> None:
     env, other = await create_client(api), await create_client(api)
@@ -47,7 +46,6 @@ async def test_lives_as_long_as_its_connection(api: Api, destination_type: str) 
     assert is_error(await result_or_error(anonymous.send("m3", destination=destination)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("destination_type", DESTINATION_TYPES)
 async def test_names_are_unique(api: Api, destination_type: str) -> None:
     env = await create_client(api)
@@ -74,7 +72,6 @@ async def test_only_the_owning_connection_can_consume(api: Api, destination_type
             assert [message async for message in browser]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("destination_type", DESTINATION_TYPES)
 async def test_any_connection_can_send(api: Api, destination_type: str) -> None:
     env, other = await create_client(api), await create_client(api, None, "transacted")
@@ -100,7 +97,6 @@ async def test_delete_fails_with_open_consumer(api: Api, destination_type: str) 
     await destination.delete()  # A repeated delete is ignored.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("destination_type", DESTINATION_TYPES)
 async def test_unusable_after_delete(api: Api, destination_type: str) -> None:
     env, other = await create_client(api), await create_client(api)
@@ -179,7 +175,6 @@ async def test_temporary_topic_delivers_to_every_consumer(api: Api) -> None:
         await expect(consumer, "m1 m2 none")
 
 
-@pytest.mark.slow
 async def test_connection_close_deletes_all_its_queues(api: Api) -> None:
     env = await create_client(api)
     for _ in range(20):
@@ -250,7 +245,6 @@ async def test_delete_waits_for_each_transaction_that_read_it(api: Api) -> None:
     assert list_temporary(api) == []
 
 
-@pytest.mark.slow
 async def test_reconnect_does_not_restore_a_queue_whose_deletion_waits(api: Api) -> None:
     connection = await api.connect(f"failover:({api.url})")
     queue = await (await connection.create_session()).create_temporary_queue()

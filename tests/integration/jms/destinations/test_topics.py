@@ -43,7 +43,6 @@ async def test_recover_affects_only_its_own_session(api: Api, subscription_type:
     await expect(first, "none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", DURABLE_TYPES)
 @pytest.mark.parametrize("target", ["consumer", "session", "connection"])
 async def test_close_does_not_count_unread_messages(api: Api, subscription_type: str, target: str) -> None:
@@ -94,7 +93,6 @@ async def expect_one(consumer: Any, env: Any) -> None:
     await expect(consumer, "m1")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", SUBSCRIPTION_TYPES)
 @pytest.mark.parametrize("mode", ["transacted", "client"])
 async def test_redelivered_messages_precede_unread(api: Api, subscription_type: str, mode: str) -> None:
@@ -107,7 +105,6 @@ async def test_redelivered_messages_precede_unread(api: Api, subscription_type: 
     await expect(consumer, f"{redelivered('m1 m2', 3)} m3 m4 m5 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["transacted", "client"])
 async def test_plain_consumers_are_independent(api: Api, mode: str) -> None:
     env = await create_client(api, None, mode)
@@ -123,7 +120,6 @@ async def test_plain_consumers_are_independent(api: Api, mode: str) -> None:
     await expect(second, f"{redelivered('m1')} m2 m3 m4 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", ["shared", "shared durable"])
 @pytest.mark.parametrize("mode", ["transacted", "client"])
 async def test_shared_consumers_in_one_session_share_prefetch(api: Api, subscription_type: str, mode: str) -> None:
@@ -138,7 +134,6 @@ async def test_shared_consumers_in_one_session_share_prefetch(api: Api, subscrip
     await expect(first, redelivered(numbered(1, 4)) + " none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", SUBSCRIPTION_TYPES)
 async def test_transaction_spans_topics_and_queues(api: Api, subscription_type: str) -> None:
     env = await create_client(api, "alice", "transacted")
@@ -162,7 +157,6 @@ async def test_transaction_spans_topics_and_queues(api: Api, subscription_type: 
     await expect(consumer, "m2 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", DURABLE_TYPES)
 async def test_durable_consumer_reopened_within_transaction(api: Api, subscription_type: str) -> None:
     env = await create_client(api, "alice", "transacted")
@@ -180,7 +174,6 @@ async def test_durable_consumer_reopened_within_transaction(api: Api, subscripti
     await expect_retained(api, "alice", subscription_type, "")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", SUBSCRIPTION_TYPES)
 async def test_listener(api: Api, subscription_type: str) -> None:
     env = await create_client(api, "alice")
@@ -195,7 +188,6 @@ async def test_listener(api: Api, subscription_type: str) -> None:
     assert await log.wait_for_count(5) == numbered(1, 5).split()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("subscription_type", SUBSCRIPTION_TYPES)
 async def test_expired_prefetched_message_is_skipped(api: Api, subscription_type: str) -> None:
     ahead = [0.0]

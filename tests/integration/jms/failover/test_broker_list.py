@@ -86,7 +86,6 @@ async def test_unresponsive_broker_is_skipped(api: Api) -> None:
     assert isinstance(error, jmsish.ConnectionLostError)
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_idle_timeout_triggers_failover(api: Api) -> None:
     failover = FailoverClient(api)
@@ -153,7 +152,6 @@ async def test_close_while_offline(api: Api) -> None:
         await connection.create_session()
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize("action", ["REPLACE", "ADD", "IGNORE"])
 async def test_failover_server_list_action(api: Api, action: str, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -202,7 +200,6 @@ def test_failover_options_require_failover_url(option: str, closed_port: int) ->
             connect(url, **{option: 1})
 
 
-@pytest.mark.slow
 @tcp_only
 async def test_temporary_consumers_survive_broker_restart(api: Api) -> None:
     """A stopping broker must close the connection without first detaching these consumers."""

@@ -11,8 +11,6 @@ from jmsish.codec.transactions import ENCODED_DECLARE
 from tests.support.app import TIMEOUT, wait_for
 from tests.support.relay import Relay
 
-pytestmark = pytest.mark.slow
-
 
 class Network(Relay):
     """Holds back the data that contains `marker`, until `is_open` is set. The first `cuts` times, it disconnects."""

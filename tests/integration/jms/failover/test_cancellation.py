@@ -11,8 +11,6 @@ from jmsish.client.producer import MAX_CACHED_LINKS
 from tests.generated.sweep.faults import UP, _name_of
 from tests.support.simulated import Node, settle, simulated
 
-pytestmark = pytest.mark.slow
-
 # RabbitMQ declares the queue before a send. qpidd needs a link for each destination.
 PROFILES = ["rabbitmq", "qpidd"]
 

@@ -31,7 +31,7 @@ async def lose_send(api, connection, producer):
     assert isinstance(await sending, jmsish.ConnectionLostError)
 
 
-@pytest.mark.parametrize("target", [pytest.param("connection", marks=pytest.mark.slow), "session", "producer"])
+@pytest.mark.parametrize("target", ["connection", "session", "producer"])
 async def test_close_is_not_stalled_by_the_report_of_an_error_that_a_send_has_raised(api, target):
     log = api.log()
     connection, session, producer = await open_service(api, log)

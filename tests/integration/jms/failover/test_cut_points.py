@@ -111,7 +111,6 @@ def check(api: Api, name: str, outcomes: dict[str, Any]) -> None:
     assert sum(error is not None for error in outcomes.values()) <= 1
 
 
-@pytest.mark.slow
 @tcp_only
 @pytest.mark.parametrize("name", CONVERSATIONS)
 async def test_outcomes_match_queues_after_cut(api: Api, name: str) -> None:

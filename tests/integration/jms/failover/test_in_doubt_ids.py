@@ -7,8 +7,6 @@ import pytest
 from tests.support.jms.api import Api
 from tests.support.jms.steps import create_env, cut_after_discharge, expect
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize(
     ("message_id", "reported"),

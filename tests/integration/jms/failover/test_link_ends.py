@@ -39,7 +39,6 @@ async def send_unconfirmed(node, producer, bodies):
     return outcomes
 
 
-@pytest.mark.slow
 @simulated
 async def test_producer_that_the_broker_closed_is_not_restored():
     node = Node(FIXED_QUEUES)
@@ -137,7 +136,6 @@ async def test_restore_waits_a_while_for_a_locked_resource(locked_seconds, is_re
         assert [error.condition for error in errors] == ([] if is_restored else ["amqp:resource-locked"])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("closes", ["producer", "session", "connection"])
 @pytest.mark.parametrize("gets_credit", [True, False])
 @simulated

@@ -61,7 +61,6 @@ def by_outbox(url, body=..., json=..., **options):
         send_row(connection.create_session().create_producer("out"), row)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "send", [by_producer, by_jms_producer, by_asyncio_template, by_transaction, by_handler, by_outbox]
 )

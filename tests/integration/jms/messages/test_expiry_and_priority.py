@@ -26,7 +26,6 @@ async def send(env: Env, sequence: str, **arguments: Any) -> None:
     await producer.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_message_expires_in_prefetch_buffer(api: Api, mode: str) -> None:
     env, clock = await env_with_clock(api, mode)
@@ -96,7 +95,6 @@ async def test_highest_priority_is_delivered_first(api: Api) -> None:
     await expect(await env.consumer(), "j i h g f e d c b a none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("local", [True, False])
 async def test_local_priority_orders_the_prefetch_buffer(api: Api, local: bool) -> None:
     env = await create_env(api, "auto", local_priority=local)
@@ -132,7 +130,6 @@ async def fill_queue(env: Env) -> None:
     await filling.session.commit()
 
 
-@pytest.mark.slow
 async def test_selector_finds_match_at_end_of_deep_queue(api: Api) -> None:
     env = await create_env(api, "auto")
     await fill_queue(env)
@@ -146,7 +143,6 @@ async def test_selector_finds_match_at_end_of_deep_queue(api: Api) -> None:
     assert [message.properties["n"] async for message in browser] == [DEEP - 5, DEEP - 4, DEEP - 3]
 
 
-@pytest.mark.slow
 async def test_selector_scan_does_not_block_other_clients(api: Api) -> None:
     env = await create_env(api, "auto")
     await fill_queue(env)

@@ -30,7 +30,6 @@ IDS: list[tuple[Any, str]] = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("amqp_id", "text"), IDS, ids=[text[:20] for _, text in IDS])
 async def test_correlation_id_keeps_the_message_id_type(api: Api, amqp_id: Any, text: str) -> None:
     env = await create_env(api, "auto")
@@ -88,7 +87,6 @@ FOREIGN: list[tuple[str, bytes, str, Any]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("payload", "name", "body"), [row[1:] for row in FOREIGN], ids=[row[0] for row in FOREIGN])
 async def test_message_type_is_inferred_and_forwarded(api: Api, payload: bytes, name: str, body: Any) -> None:
     """The type annotation takes precedence over the body section and content type."""

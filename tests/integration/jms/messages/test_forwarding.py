@@ -82,7 +82,6 @@ def assert_only_data(message):
     assert (message.body, message.annotations["x-opt-kept"]) == ("order", 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "forward", [by_producer, by_template_after_pickling, by_handler, by_outbox, by_dead_letter, by_move]
 )

@@ -38,7 +38,6 @@ def ignore_limit(producer: Any) -> None:
     getattr(producer, "raw", producer)._core.link.remote_max_message_size = 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "transacted"])
 @pytest.mark.parametrize("anonymous", [False, True])
 async def test_oversized_send_fails_and_producer_stays_usable(api: Api, mode: str, anonymous: bool) -> None:
@@ -95,7 +94,6 @@ async def test_oversized_file_is_rejected_unread(api: Api, mode: str) -> None:
     await env.queue.assert_depth(1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "transacted"])
 @pytest.mark.parametrize("chunk_size", [10, 1000, 1_000_000])
 async def test_endless_stream_is_read_only_up_to_the_limit(api: Api, chunk_size: int, mode: str) -> None:
@@ -146,7 +144,6 @@ async def test_partly_sent_stream_is_aborted(api: Api) -> None:
 # Clients that ignore the limit
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("persistent", [True, False])
 async def test_broker_closes_the_connection(api: Api, persistent: bool) -> None:
     env = await env_with_limit(api)

@@ -15,8 +15,6 @@ from tests.support.jms.steps import create_env, expect, result_or_error
 from tests.support.jms.streams import BODY, SMALL, read_all
 from tests.support.simulated import Node, settle, simulated
 
-pytestmark = pytest.mark.slow
-
 
 def pausing(api: Api, data: bytes, action):
     """Return a stream that runs a coroutine function between `data` and its last byte."""

@@ -117,7 +117,6 @@ async def test_completion_can_commit_another_session(api: Api) -> None:
     await api.observe("answers").wait_for_depth(1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["producer", "session", "connection"])
 async def test_close_fails_in_completion(api: Api, target: str) -> None:
     env = await create_env(api, "auto")
@@ -302,7 +301,6 @@ async def test_send_overwrites_provider_headers(api: Api) -> None:
     assert not received.jms_redelivered
 
 
-@pytest.mark.slow
 async def test_message_ids_are_prefixed_and_unique(api: Api) -> None:
     env = await create_env(api, "auto")
     ids = []
@@ -318,7 +316,6 @@ async def test_message_ids_are_prefixed_and_unique(api: Api) -> None:
     assert all(str(each).startswith("ID:") for each in ids)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("body", ["m1", b"bytes", "stream"])
 async def test_disable_message_id(api: Api, body: Any) -> None:
     env = await create_env(api, "auto")
@@ -394,7 +391,6 @@ async def test_defaults(api: Api) -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value", "error"),
     [
@@ -591,7 +587,6 @@ async def test_on_completion_must_be_callable_or_none(api: Api) -> None:
     await env.queue.assert_depth(1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", list(DeliveryMode))
 async def test_no_duplicates_in_either_delivery_mode(api: Api, mode: DeliveryMode) -> None:
     env = await create_env(api, "auto")

@@ -40,7 +40,6 @@ async def assert_body_error(consumer: Any, type: type) -> None:
         await consumer.receive_body(type, timeout=30)
 
 
-@pytest.mark.slow
 async def test_each_message_goes_to_one_consumer(api: Api) -> None:
     env = await create_env(api, "auto")
     consumers = [await (await env.another("auto")).consumer(prefetch=3) for _ in range(4)]
@@ -57,7 +56,6 @@ async def test_each_message_goes_to_one_consumer(api: Api) -> None:
 # Bodies
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "transacted"])
 @pytest.mark.parametrize("wrong", ["str", None, list[int], str | bytes], ids=str)
 async def test_invalid_body_type_consumes_nothing(api: Api, wrong: Any, mode: str) -> None:
@@ -69,7 +67,6 @@ async def test_invalid_body_type_consumes_nothing(api: Api, wrong: Any, mode: st
     assert message.body == "m1" and message.delivery_count == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [*AUTO_MODES, *EXPLICIT_MODES])
 async def test_receive_body(api: Api, mode: str) -> None:
     env = await create_env(api, mode)
@@ -84,7 +81,6 @@ async def test_receive_body(api: Api, mode: str) -> None:
     assert await consumer.receive_body(str, timeout=0) is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [*AUTO_MODES, *EXPLICIT_MODES])
 @pytest.mark.parametrize("body", ["a stream", "a plain message", "no text", "no object", "another type"])
 async def test_receive_body_rejects_missing_or_wrong_body(api: Api, mode: str, body: str) -> None:
@@ -101,7 +97,6 @@ async def test_receive_body_rejects_missing_or_wrong_body(api: Api, mode: str, b
     await assert_body_error(await env.consumer(), int)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [*AUTO_MODES, "none"])
 @pytest.mark.parametrize("prefetch", [0, 1, 100])
 async def test_body_error_keeps_message_unread_in_auto_modes(api: Api, mode: str, prefetch: int) -> None:
@@ -239,7 +234,6 @@ ACK_TYPES = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ACK_TYPES)
 @pytest.mark.parametrize("mode", ["client", "individual"])
 async def test_ack_type_property_selects_the_outcome(api: Api, mode: str, kind: int) -> None:
@@ -318,7 +312,6 @@ NAMES = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.parametrize("kind", ["queue", "topic"])
 async def test_destination_names_allow_any_character(api: Api, name: str, kind: str) -> None:

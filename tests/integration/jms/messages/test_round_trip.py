@@ -32,7 +32,6 @@ BODIES: list[tuple[str, Any, int, Any]] = [
 NAMES = {"message": "Message"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("name", "body", "number", "on_the_wire"), BODIES)
 async def test_message_type_is_preserved(api: Api, name: str, body: Any, number: int, on_the_wire: Any) -> None:
     env = await create_env(api, "auto")
@@ -47,7 +46,6 @@ async def test_message_type_is_preserved(api: Api, name: str, body: Any, number:
     assert (type(annotation), annotation, encoded.body()) == (Byte, number, on_the_wire)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["message", "object", "map", "bytes", "stream", "text"])
 async def test_empty_body_keeps_its_type(api: Api, name: str) -> None:
     env = await create_env(api, "auto")
@@ -110,7 +108,6 @@ UNSUPPORTED: list[tuple[Any, str]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("value", "name"), UNSUPPORTED, ids=[name for _, name in UNSUPPORTED])
 async def test_non_jms_values_are_rejected(api: Api, value: Any, name: str) -> None:
     """AMQP could carry some of these, but a JMS application could not read them."""
@@ -247,7 +244,6 @@ async def test_id_and_timestamp_are_disabled_per_producer(api: Api) -> None:
     assert third.jms_message_id is not None and third.jms_timestamp > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("temporary", [False, True])
 @pytest.mark.parametrize("destination_type", ["queue", "topic"])
 async def test_reply_to_keeps_its_destination_type(api: Api, destination_type: str, temporary: bool) -> None:
@@ -328,7 +324,6 @@ async def test_lazily_decoded_fields_are_readable_after_close(api: Api) -> None:
     assert received.jms_destination == Queue("orders") and received.delivery_count == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["client", "individual"])
 async def test_session_does_not_retain_unacknowledged_bodies(api: Api, mode: str) -> None:
     env = await create_env(api, mode, "m1 m2")
@@ -341,7 +336,6 @@ async def test_session_does_not_retain_unacknowledged_bodies(api: Api, mode: str
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["client", "individual", "transacted"])
 async def test_redelivery_ignores_sender_and_receiver_edits(api: Api, mode: str) -> None:
     env = await create_env(api, mode)
@@ -396,7 +390,6 @@ class ThirdPartyMessage:
         self.jms_type = "t"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("body", ["x", b"x", {"a": 1}, [1], 5, None], ids=repr)
 async def test_third_party_message_can_be_sent(api: Api, body: Any) -> None:
     env = await create_env(api, "auto")

@@ -13,7 +13,6 @@ from tests.support.jms.steps import create_env, describe, expect, receive_all, r
 from tests.support.jms.topics import SUBSCRIPTION_TYPES, create_client
 
 
-@pytest.mark.slow
 async def test_unmatched_messages_stay_on_the_queue(api: Api) -> None:
     env = await create_env(api, "auto")
     await send_coloured(env, "r1 b2 x3 r4 b5")
@@ -38,7 +37,6 @@ async def test_different_selectors_in_one_session(api: Api) -> None:
     assert red.selector == RED and blue.selector == BLUE
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("selector", [None, "", "  \t\n"])
 async def test_blank_selector_matches_everything(api: Api, selector: str | None) -> None:
     env = await create_env(api, "auto", "m1")
@@ -54,7 +52,6 @@ async def test_blank_selector_matches_everything(api: Api, selector: str | None)
 INVALID = ("colour = ", "= 'red'", "colour LIKE 5", "(a = 1", "colour = 'red", "NOT", "a IN ()", "1 + ")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("selector", INVALID)
 async def test_syntax_error_is_raised_on_creation(api: Api, selector: str) -> None:
     env = await create_env(api, "auto", "m1")
@@ -107,7 +104,6 @@ async def test_select_on_headers(api: Api) -> None:
         assert [describe(message) async for message in browser] == [expected], selector
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_close_restores_order_of_selected_messages(api: Api, mode: str) -> None:
     env = await create_env(api, mode)
@@ -123,7 +119,6 @@ async def test_close_restores_order_of_selected_messages(api: Api, mode: str) ->
     await expect(await other.consumer(), "r1 r3 b4 r5 none")
 
 
-@pytest.mark.slow
 async def test_short_lived_consumers_receive_everything(api: Api) -> None:
     env = await create_env(api, "auto")
     producer = await env.session.create_producer(env.destination)

@@ -123,7 +123,6 @@ async def test_mixed_send_modes_keep_order(api: Api) -> None:
     await expect(await env.consumer(), numbered(1, 60) + " none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "error"),
     [

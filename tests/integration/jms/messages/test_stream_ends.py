@@ -28,7 +28,6 @@ async def create_stalled_producer(api):
 
 
 @over_tcp
-@pytest.mark.slow
 async def test_timeout_of_the_last_write_has_an_unknown_outcome(api):
     proxy, connection, producer = await create_stalled_producer(api)
     calls = 1
@@ -42,7 +41,6 @@ async def test_timeout_of_the_last_write_has_an_unknown_outcome(api):
 
 
 @over_tcp
-@pytest.mark.slow
 async def test_callback_runs_only_if_the_send_has_returned(api):
     proxy, connection, producer = await create_stalled_producer(api)
     outcomes = []

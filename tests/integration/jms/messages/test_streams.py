@@ -31,7 +31,6 @@ class FailingFile(io.RawIOBase):
         return bytes(size)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("threshold", [None, SMALL])
 @pytest.mark.parametrize("mode", ["auto", "client", "dups_ok", "individual", "transacted"])
 @pytest.mark.usefixtures("no_ack_delay")
@@ -57,7 +56,6 @@ async def test_file_round_trip(api: Api, mode: str, threshold: int | None) -> No
     await env.queue.wait_for_depth(1 if mode == "individual" else 0)
 
 
-@pytest.mark.slow
 async def test_iterable_and_empty_sources(api: Api) -> None:
     env = await create_env(api, "auto")
     producer = await env.session.create_producer(env.destination)
@@ -102,7 +100,6 @@ async def test_asynchronous_sources(api: Api) -> None:
         assert received.body == BODY
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "transacted"])
 async def test_failing_source_enqueues_nothing(api: Api, mode: str) -> None:
     env = await create_env(api, mode)
@@ -117,7 +114,6 @@ async def test_failing_source_enqueues_nothing(api: Api, mode: str) -> None:
     assert called == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
 async def test_stream_is_part_of_the_transaction(api: Api, ending: str) -> None:
     env = await create_env(api, "transacted")
@@ -145,7 +141,6 @@ class ResizedFile(io.BytesIO):
         return chunk
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "error", "text"),
     [
@@ -191,7 +186,6 @@ async def test_stream_completion_keeps_send_order(api: Api) -> None:
 # Reading a body while it arrives
 
 
-@pytest.mark.slow
 async def test_streamed_body_is_readable_only_by_one_open(api: Api) -> None:
     env, consumer, (message, body) = await partly_read(api, "auto")
     for access in (lambda: message.body, lambda: message.data, lambda: message.get_body(bytes), message.open):
@@ -206,7 +200,6 @@ async def test_streamed_body_is_readable_only_by_one_open(api: Api) -> None:
     await expect(consumer, "m2 none")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "dups_ok"])
 @pytest.mark.usefixtures("no_ack_delay")
 async def test_auto_acknowledges_after_body_is_read(api: Api, mode: str) -> None:
@@ -218,7 +211,6 @@ async def test_auto_acknowledges_after_body_is_read(api: Api, mode: str) -> None
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_closing_the_body_skips_the_rest(api: Api, mode: str) -> None:
     env, consumer, (message, body) = await partly_read(api, mode)
@@ -229,7 +221,6 @@ async def test_closing_the_body_skips_the_rest(api: Api, mode: str) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_next_receive_skips_the_rest(api: Api, mode: str) -> None:
     env, consumer, (message, body) = await partly_read(api, mode)
@@ -241,7 +232,6 @@ async def test_next_receive_skips_the_rest(api: Api, mode: str) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["client", "individual", "transacted"])
 async def test_settling_skips_the_rest(api: Api, mode: str) -> None:
     env, consumer, (message, body) = await partly_read(api, mode)
@@ -254,7 +244,6 @@ async def test_settling_skips_the_rest(api: Api, mode: str) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["client", "transacted"])
 async def test_partly_read_message_is_redelivered_in_full(api: Api, mode: str) -> None:
     env, consumer, (_, body) = await partly_read(api, mode)
@@ -269,7 +258,6 @@ async def test_partly_read_message_is_redelivered_in_full(api: Api, mode: str) -
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "client", "transacted"])
 async def test_connection_loss_fails_read_and_redelivers(api: Api, mode: str) -> None:
     env, _, (_, body) = await partly_read(api, mode, BODY * 4, cuttable=True)
@@ -283,7 +271,6 @@ async def test_connection_loss_fails_read_and_redelivers(api: Api, mode: str) ->
     assert received.jms_redelivered and received.body == BODY * 4
 
 
-@pytest.mark.slow
 async def test_failed_read_leaves_the_buffer_resizable(api: Api) -> None:
     env, _, (_, body) = await partly_read(api, "transacted")
     await env.session.rollback()
@@ -294,7 +281,6 @@ async def test_failed_read_leaves_the_buffer_resizable(api: Api) -> None:
     assert caught.match("no longer available")
 
 
-@pytest.mark.slow
 async def test_failed_send_leaves_the_buffer_resizable(api: Api) -> None:
     env = await create_env(api, "auto", cuttable=True)
     producer, buffer = await env.session.create_producer(env.destination), bytearray(BODY)
@@ -313,7 +299,6 @@ async def test_session_close_ends_reading_and_acknowledges(api: Api) -> None:
     await env.queue.wait_for_depth(1)
 
 
-@pytest.mark.slow
 async def test_consumer_close_leaves_the_body_readable(api: Api) -> None:
     env, consumer, (_, body) = await partly_read(api, "auto")
     await consumer.close()
@@ -321,7 +306,6 @@ async def test_consumer_close_leaves_the_body_readable(api: Api) -> None:
     await env.queue.wait_for_depth(1)
 
 
-@pytest.mark.slow
 async def test_consecutive_streams(api: Api) -> None:
     env = await create_env(api, "client", stream_threshold=SMALL)
     producer = await env.session.create_producer(env.destination)
@@ -335,7 +319,6 @@ async def test_consecutive_streams(api: Api) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 async def test_unread_stream_does_not_block_other_consumer(api: Api) -> None:
     """The session window must reopen when another consumer waits for a message."""
     env = await create_env(api, "auto", stream_threshold=SMALL)
@@ -357,7 +340,6 @@ async def test_large_text_message_is_not_streamed(api: Api) -> None:
     await expect(await env.consumer(), text)
 
 
-@pytest.mark.slow
 async def test_listener_reads_a_stream(api: Api) -> None:
     env = await create_env(api, "auto", stream_threshold=SMALL)
     producer = await env.session.create_producer(env.destination)
@@ -376,7 +358,6 @@ async def test_listener_reads_a_stream(api: Api) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 async def test_listener_error_redelivers_the_stream(api: Api) -> None:
     env = await create_env(api, "auto", stream_threshold=SMALL)
     producer = await env.session.create_producer(env.destination)
@@ -395,7 +376,6 @@ async def test_listener_error_redelivers_the_stream(api: Api) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 async def test_forward_body_while_it_arrives(api: Api) -> None:
     env, _, (message, body) = await partly_read(api, "transacted")
     out = await env.another("transacted", same_connection=True)
@@ -414,7 +394,6 @@ async def test_forward_body_while_it_arrives(api: Api) -> None:
     await env.queue.wait_for_depth(1)
 
 
-@pytest.mark.slow
 async def test_send_while_reading_a_stream(api: Api) -> None:
     """The closed session window must not hold up the outcomes of sends."""
     env, _, (_, body) = await partly_read(api, "client")

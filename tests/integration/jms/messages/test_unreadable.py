@@ -67,7 +67,6 @@ async def env_with_payloads(api: Api, mode: str, *payloads: bytes, **options: An
     return env, errors
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("payload", UNREADABLE.values(), ids=UNREADABLE)
 async def test_returned_unchanged_and_reported_once(api: Api, payload: bytes) -> None:
     env, errors = await env_with_payloads(api, "auto", payload)
@@ -94,7 +93,6 @@ async def test_returned_unchanged_and_reported_once(api: Api, payload: bytes) ->
 MODES = ["auto", "dups_ok", "client", "individual", "transacted"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("prefetch", [0, 1, 1000])
 async def test_stays_on_the_queue_in_every_mode(api: Api, mode: str, prefetch: int) -> None:

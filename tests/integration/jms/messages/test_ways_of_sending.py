@@ -26,8 +26,6 @@ from tests.support.app import TIMEOUT, blocking_api
 from tests.support.jms.api import Api
 from tests.support.jms.steps import create_env, expect
 
-pytestmark = pytest.mark.slow
-
 
 class Text(str):
     def __str__(self):
@@ -196,7 +194,7 @@ def describe(message, has_own_id):
     [
         as_itself,
         as_mixed_enum,
-        *(pytest.param(each, marks=pytest.mark.repetition) for each in (as_subclass, as_int_enum)),
+        *(pytest.param(each, marks=pytest.mark.extended) for each in (as_subclass, as_int_enum)),
     ],
 )
 def test_every_way_gives_the_same_message(senders, profile, case, wrap):

@@ -6,7 +6,6 @@ from tests.support.jms.api import Api
 from tests.support.jms.steps import create_env, expect
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{}, {"profile": "activemq"}], ids=["bundled", "activemq"])
 async def test_second_consumer_leaves_presettled_messages_with_the_first(api: Api, settings: dict) -> None:
     api.start_broker(**settings)

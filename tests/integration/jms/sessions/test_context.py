@@ -204,7 +204,6 @@ async def test_connection_closes_with_its_last_context(api: Api) -> None:
     assert list(api.broker.connections()) == []
 
 
-@pytest.mark.slow
 async def test_concurrent_close_of_contexts(api: Api) -> None:
     for _ in range(10):
         first = await open_context(api)

@@ -14,7 +14,7 @@ from tests.support.jms.api import Api
 from tests.support.jms.blocking import TIMEOUT
 from tests.support.jms.steps import MODES, Env, create_env, expect
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("api", ["sync-vm", "aio-vm"], indirect=True)]
+pytestmark = pytest.mark.parametrize("api", ["sync-vm", "aio-vm"], indirect=True)
 
 PROPERTIES = {"tenant": "north", "JMSXGroupID": "7"}
 NEWS = jmsish.Topic("news")

@@ -21,7 +21,7 @@ from tests.integration.jms.sessions import (
 )
 from tests.support.jms.api import AioApi, Api, SyncApi
 
-pytestmark = [pytest.mark.slow, pytest.mark.repetition]
+pytestmark = pytest.mark.extended
 
 FRAME_SIZE = 16_384
 PADDING = {"padding": "x" * 40_000}

@@ -23,7 +23,6 @@ def api(request: pytest.FixtureRequest) -> Iterator[Api]:
     yield api_class(transport)
 
 
-@pytest.mark.slow
 async def test_client_connects_through_the_edge_router(api: Api) -> None:
     env = await create_env(api, "transacted", "m1")
     await expect(await env.consumer(), "m1")
@@ -36,7 +35,6 @@ async def test_client_connects_through_the_edge_router(api: Api) -> None:
     await env.queue.assert_depth(1)
 
 
-@pytest.mark.slow
 async def test_rollback_keeps_the_order_and_counts_only_what_was_received(api: Api) -> None:
     env = await create_env(api, "transacted", numbered(1, 10))
     consumer = await env.consumer()

@@ -235,7 +235,6 @@ async def test_receive_ended_by_close_takes_no_message(api: Api, target: str, ti
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("target", ["consumer", "session", "connection"])
 async def test_message_racing_with_close_is_not_lost(api: Api, target: str) -> None:
     sender = await api.connect()
@@ -307,7 +306,6 @@ async def test_connection_loss_redelivers_unacknowledged(api: Api) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 async def test_acknowledge_racing_with_connection_loss(api: Api) -> None:
     words = numbered(1, 2000).split()
     env = await create_env(api, "individual")

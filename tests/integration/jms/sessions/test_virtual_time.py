@@ -167,7 +167,6 @@ async def test_dups_ok_acknowledges_after_one_second(api: Api) -> None:
     await env.queue.wait_for_depth(0)
 
 
-@pytest.mark.slow
 async def test_listener_backoff(api: Api) -> None:
     """From the fourth consecutive failure the consumer pauses, for up to five seconds."""
     clock = VirtualClock()

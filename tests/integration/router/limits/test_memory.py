@@ -12,7 +12,6 @@ MESSAGE_SIZE = 100 << 20
 pytestmark = measures_resident_memory
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_rejected_message_uses_bounded_memory(transport: str) -> None:
     growth, sent, outcome, closed, arrived = measure_growth(transport, LIMIT, MESSAGE_SIZE)
@@ -21,7 +20,6 @@ def test_rejected_message_uses_bounded_memory(transport: str) -> None:
     assert growth < BOUND, f"grew by {growth >> 10} kB over {sent >> 20} MB"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_forwarded_message_uses_bounded_memory(transport: str) -> None:
     growth, sent, outcome, closed, arrived = measure_growth(transport, 0, MESSAGE_SIZE)

@@ -176,7 +176,6 @@ def test_empty_address_is_refused(end: str) -> None:
 # --- user-id
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("address", ["a", None])
 @pytest.mark.parametrize("receiving", ["EA1", "INT.A"])
 @pytest.mark.parametrize("size", [1, 100_000])
@@ -273,7 +272,6 @@ def test_rejected_presettled_message_closes_link(address: str | None) -> None:
     assert condition(sender) == "amqp:unauthorized-access" and not sender.peer.closed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("router", ["EA1", "INT.A"])
 @pytest.mark.parametrize("size", [1, 100_000])
 def test_link_route_rejects_foreign_user_id(router: str, size: int) -> None:

@@ -89,7 +89,6 @@ def test_link_flood_closes_connection() -> None:
     assert error is not None and error.condition == LIMIT and "more than 10 links" in str(error)
 
 
-@pytest.mark.slow
 def test_link_limit_does_not_apply_to_neighbours() -> None:
     routers = network("INT.A-INT.B", max_links=5)
     receivers, senders = [], []
@@ -117,7 +116,6 @@ def body_count(receiver: Receiver) -> int:
     return len(receiver.arrived)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("address", ["a", "many.a"])
 @pytest.mark.parametrize("at", ["INT.A", "INT.B"])
 def test_unsettled_limit_pauses_session(address: str, at: str) -> None:

@@ -65,7 +65,6 @@ def net(deployment: Deployment) -> RouterNetwork:
     return deployment.network
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sending", "receiving", "size"), BLOCKED, ids=lambda value: str(value))
 def test_oversized_message_is_rejected(
     deployment: Deployment, net: RouterNetwork, sending: str, receiving: str, size: int
@@ -90,7 +89,6 @@ def test_oversized_message_is_rejected(
     assert after == {**before, sending: before[sending] + 1}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sending", "receiving", "size"), ALLOWED, ids=lambda value: str(value))
 def test_message_within_limit_is_delivered(
     deployment: Deployment, net: RouterNetwork, sending: str, receiving: str, size: int
@@ -118,7 +116,6 @@ def test_standalone_broker_supports_2_gib_limit(transport: str) -> None:
         client.close()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("receiving", ["INT.B", "EA1"])
 def test_interior_checks_edge_uplink(deployment: Deployment, net: RouterNetwork, receiving: str) -> None:
     address = deployment.address()
@@ -156,7 +153,6 @@ def test_message_exceeds_edge_and_interior_limits(deployment: Deployment, net: R
         assert received(consumer, 0) == []
 
 
-@pytest.mark.slow
 def test_multicast_reaches_only_routers_within_limit(deployment: Deployment, net: RouterNetwork) -> None:
     address = deployment.address("news")
     before = denied(net)
@@ -175,7 +171,6 @@ def test_multicast_reaches_only_routers_within_limit(deployment: Deployment, net
     assert after == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sending", "size"), [("EA1", 50_200), ("INT.A", 100_200)])
 def test_oversized_multicast_is_rejected_at_ingress(
     deployment: Deployment, net: RouterNetwork, sending: str, size: int
@@ -228,7 +223,6 @@ def test_link_route_announces_smallest_limit_on_path(deployment: Deployment, net
 # --- edge cases
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("sending", list(LIMITS))
 def test_client_enforces_announced_limit(deployment: Deployment, net: RouterNetwork, sending: str) -> None:
     address = deployment.address()
@@ -245,7 +239,6 @@ def test_client_enforces_announced_limit(deployment: Deployment, net: RouterNetw
         assert not sender.errors
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("over", [0, 1])
 def test_limit_is_exact(deployment: Deployment, net: RouterNetwork, over: int) -> None:
     address = deployment.address()
@@ -396,7 +389,6 @@ def test_asyncio_client(deployment: Deployment, net: RouterNetwork) -> None:
     asyncio.run(asyncio.wait_for(scenario(), TIMEOUT))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["vm", "tcp"])
 def test_neighbours_authenticate_by_router_id(transport: str) -> None:
     """This lets policy assign them to a group."""

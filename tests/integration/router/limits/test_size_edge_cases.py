@@ -37,7 +37,6 @@ def expect_forced(sender: RawClient, number: int, *, aborted: bool = False) -> N
 # --- boundaries
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("over", [-1, 0, 1])
 @pytest.mark.parametrize("frame", [512, 4000])
 def test_limit_is_exact_for_any_frame_size(transport: str, over: int, frame: int) -> None:
@@ -87,7 +86,6 @@ def test_limit_is_announced_to_senders(transport: str) -> None:
             assert free.attach("a", 0, False).fields.get("max_message_size") is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", [(1 << 31) - 1, 1 << 31, 1 << 32, (1 << 63) - 1])
 def test_limit_has_64_bits(transport: str, limit: int) -> None:
     with RouterNetwork("EA1-INT.A", limits={"EA1": limit, "INT.A": limit}, transport=transport) as network:
@@ -101,7 +99,6 @@ def test_limit_has_64_bits(transport: str, limit: int) -> None:
             assert producer.wait_for_outcomes() == [None] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("claimed", [(1 << 31) + 7, (1 << 32) - 20])
 def test_huge_message_is_streamed(transport: str, claimed: int) -> None:
     """The declared size is never allocated."""
@@ -144,7 +141,6 @@ def test_limit_counts_received_bytes(transport: str) -> None:
 LEVELS = [(vhost, group_limit) for vhost in (None, 0, 60_000) for group_limit in (None, 0, 70_000)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("vhost", "group_limit"), LEVELS)
 def test_limit_precedence_for_clients(transport: str, vhost: int | None, group_limit: int | None) -> None:
     config = limits_config(LIMIT, vhost, group_limit)
@@ -164,7 +160,6 @@ def test_limit_precedence_for_clients(transport: str, vhost: int | None, group_l
                 assert received(consumer, 1) == ["x" * 200_000]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("vhost", "group_limit"), LEVELS)
 def test_limit_precedence_for_edges(transport: str, vhost: int | None, group_limit: int | None) -> None:
     config = limits_config(LIMIT, vhost, group_limit)
@@ -277,7 +272,6 @@ def test_abort_counts_as_oversized_only_beyond_limit(transport: str, beyond: boo
             assert denied(network)["EA1"] == beyond
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("blocked", ["credit", "window"])
 @pytest.mark.parametrize("at", ["EA1", "INT.A"])
 def test_blocked_receiver_does_not_hide_oversize(transport: str, blocked: str, at: str) -> None:

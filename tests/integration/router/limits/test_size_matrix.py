@@ -22,7 +22,6 @@ def send_sized(sender: Any, size: int, count: int = 10) -> list[list[Any]]:
     return outcomes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sending", "receiving", "size"), BLOCKED, ids=lambda value: str(value))
 def test_oversized_message_is_rejected(sending: str, receiving: str, size: int) -> None:
     network = Network(TOPOLOGY, limits=LIMITS)
@@ -37,7 +36,6 @@ def test_oversized_message_is_rejected(sending: str, receiving: str, size: int) 
     assert network[sending].denials.max_message_size_denied == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("sending", "receiving", "size"), ALLOWED, ids=lambda value: str(value))
 def test_message_within_limit_is_delivered(sending: str, receiving: str, size: int) -> None:
     network = Network(TOPOLOGY, limits=LIMITS)

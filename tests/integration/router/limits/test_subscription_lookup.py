@@ -11,7 +11,6 @@ from jmsish.testing import RouterNetwork
 from tests.support.broker.policies import config
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("router", ["EA1", "INT.A"])
 @pytest.mark.parametrize("is_permitted", [True, False])
 def test_unsubscribe_needs_permission_for_the_topic(router: str, is_permitted: bool) -> None:

@@ -68,7 +68,7 @@ class HeldClaimScenarios:
         cure = {"postgresql": "tcp_keepalives_idle", "mysql": "tcp_keepalive_time", "sqlite": "time_limit"}
         assert cure[project.vendor] in read_reports(caplog)[0]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @single_and_list
     def test_stop_ends_the_wait_for_a_held_claim(self, project, broker, caplog, options):
         publish_orders(broker)
@@ -81,7 +81,7 @@ class HeldClaimScenarios:
         run_until(create_worker(project, broker), processed=2)
         assert project.effects == ["b"]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     @pytest.mark.parametrize(("repeat", "held"), ["ab", "ba"])
     def test_held_claim_beside_a_repeat_costs_no_message(self, project, broker, caplog, repeat, held):
         publish_orders(broker)

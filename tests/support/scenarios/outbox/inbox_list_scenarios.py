@@ -230,7 +230,7 @@ class ListScenarios:
         start = claims[-2 if project.vendor == "postgresql" else -1]
         assert len(statements[start:]) == 4 + self.round_trips_of_savepoint, statements[start:]
 
-    @pytest.mark.slow
+    @pytest.mark.extended_on_brokers
     def test_list_of_a_thousand_with_repeats_and_earlier_keys(self, project, broker):
         names = [f"{number:03}" for number in range(1000)]
         inbox = project.inbox.with_key(lambda message: message.body)

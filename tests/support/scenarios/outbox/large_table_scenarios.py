@@ -88,7 +88,9 @@ class LargeTableScenarios:
     def _small_expiry_batches(self, monkeypatch):
         monkeypatch.setattr(housekeeping, "_EXPIRY_BATCH", BATCH)
 
-    @pytest.mark.parametrize("id_step", [1, pytest.param(2, marks=pytest.mark.slow)], ids=["contiguous", "gaps"])
+    @pytest.mark.parametrize(
+        "id_step", [1, pytest.param(2, marks=pytest.mark.extended_on_brokers)], ids=["contiguous", "gaps"]
+    )
     @pytest.mark.parametrize("analysed", ["empty", "waiting", "set-aside"])
     def test_burst_after_a_quiet_time_is_not_scanned(self, project, broker, analysed, id_step):
         project.send(TOPIC, "a", "b")
@@ -117,7 +119,9 @@ class LargeTableScenarios:
             wait_for(lambda: reads["read_size"] and reads["delete_rows"])
         assert {name: max(counts) for name, counts in reads.items() if max(counts) > MAX_READS} == {}
 
-    @pytest.mark.parametrize("expires_at", ["n", pytest.param("7", marks=pytest.mark.slow)], ids=["distinct", "equal"])
+    @pytest.mark.parametrize(
+        "expires_at", ["n", pytest.param("7", marks=pytest.mark.extended_on_brokers)], ids=["distinct", "equal"]
+    )
     @pytest.mark.parametrize("analysed", ["empty", "expired", "unexpired"])
     def test_inbox_that_has_outgrown_its_statistics_is_not_scanned(self, project, broker, analysed, expires_at):
         if analysed != "empty":

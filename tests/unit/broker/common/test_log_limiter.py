@@ -37,7 +37,6 @@ def lines(caplog: pytest.LogCaptureFixture, text: str) -> int:
     return sum(text in record.getMessage() for record in caplog.records)
 
 
-@pytest.mark.slow
 def test_failed_logins_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World({"users": {"alice": {"password": "secret"}}})
@@ -50,7 +49,6 @@ def test_failed_logins_are_rate_limited(caplog: pytest.LogCaptureFixture) -> Non
     assert "(50 similar records suppressed)" in caplog.records[-1].getMessage()
 
 
-@pytest.mark.slow
 def test_policy_denials_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World({"vhosts": {"$default": {"max_connections": 0}}})
@@ -59,7 +57,6 @@ def test_policy_denials_are_rate_limited(caplog: pytest.LogCaptureFixture) -> No
     assert lines(caplog, "denied a connection") == MAX_RECORDS
 
 
-@pytest.mark.slow
 def test_rollback_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING, "jmsish.broker")
     world = World()

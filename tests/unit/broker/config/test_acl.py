@@ -134,7 +134,6 @@ WORDS = st.lists(st.sampled_from(["a", "b", "*", "#"]), min_size=1, max_size=5).
 KEYS = st.lists(st.sampled_from(["a", "b", "c"]), min_size=1, max_size=6).map(".".join)
 
 
-@pytest.mark.slow
 @given(WORDS, WORDS, KEYS)
 @example("a.*", "a.#", "a")
 @example("#.*", "*", "a")
@@ -144,13 +143,11 @@ def test_covering_pattern_matches_superset(pattern: str, other: str, key: str) -
         assert matcher(pattern)(key)
 
 
-@pytest.mark.slow
 @given(WORDS)
 def test_pattern_covers_itself(pattern: str) -> None:
     assert covers(normalised(pattern), normalised(pattern))
 
 
-@pytest.mark.slow
 @given(WORDS, WORDS, KEYS)
 def test_wildcard_address_cannot_widen_access(item: str, address: str, key: str) -> None:
     for access in (

@@ -30,7 +30,6 @@ NAMES = st.text(st.characters(exclude_categories=["Cc", "Cs"]), min_size=1)
 PASSWORDS = st.text(st.characters(exclude_categories=["Cs"]), min_size=1)  # excludes unpaired surrogates
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(NAMES, PASSWORDS), max_size=5, unique_by=lambda each: login_name(each[0])))
 def test_any_name_and_password_round_trip(named: list[tuple[str, str]]) -> None:
     users = {name: User(password) for name, password in named}

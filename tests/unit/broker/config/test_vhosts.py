@@ -171,7 +171,6 @@ VALUES = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from(SECTIONS) | KEYS, VALUES, max_size=4))
 @example({"bindings": [{"exchange": [], "queue": {}, "kind": []}]})
 @example({"exchanges": {"x": {"type": []}}, "bindings": [{"exchange": "x", "queue": "q"}]})

@@ -277,7 +277,6 @@ def test_commit_invalidates_route_cache(topology: Topology) -> None:
         assert names(exchange, "k") == ["q1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("type", TYPES)
 def test_route_cache_is_bounded(topology: Topology, type: str) -> None:
     exchange = topology.declare("x", type)
@@ -335,7 +334,6 @@ def test_cycles_terminate(topology: Topology, length: int) -> None:
     assert all(exchange.received == length for exchange in cycle)
 
 
-@pytest.mark.slow
 def test_chain_can_exceed_recursion_limit(topology: Topology) -> None:
     chain = [topology.declare(f"x{number}", "fanout") for number in range(3000)]
     for exchange, following in zip(chain, chain[1:], strict=False):
@@ -582,7 +580,6 @@ class ModelChecker:
         assert found == set(self.model.bound)
 
 
-@pytest.mark.slow
 @settings(deadline=None, max_examples=examples(60))
 @given(
     st.lists(st.sampled_from(TYPES), min_size=3, max_size=3),
@@ -605,7 +602,6 @@ def test_routing_matches_model(types: list[str], alternates: dict[str, str], seq
     assert checker.topology.exchanges._by_target == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("type", TYPES)
 def test_long_random_history_matches_model(type: str) -> None:
     rng = random.Random(9698)
@@ -676,7 +672,6 @@ def test_inner_trie_node_is_not_a_binding(topology: Topology) -> None:
     assert exchange.require_binding("queue:q0", "a.b.#.*").binding.key == "a.b.*.#"
 
 
-@pytest.mark.slow
 def test_pathological_patterns_route_correctly(topology: Topology) -> None:
     exchange = topology.declare("x", "topic")
     worst = ".".join(["#", "a"] * 127 + ["b"])

@@ -40,7 +40,6 @@ def send_interleaved(
     return sent
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("type", TYPES)
 def test_swap_loses_and_reorders_nothing(type: str, seed: int) -> None:
@@ -69,7 +68,6 @@ def test_swap_loses_and_reorders_nothing(type: str, seed: int) -> None:
         assert len(numbers_from(name, first)) <= sent[name]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize(
     ("type", "keys"), [("fanout", ("", "", "")), ("topic", ("a.*", "#", "*.b")), ("headers", ("1", "2", "3"))]
@@ -295,7 +293,6 @@ def test_parked_message_is_not_overtaken_on_its_link() -> None:
     assert outcomes == [[ACCEPTED]] * 3 and world.all_open()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_random_freezes_of_chain_keep_order_and_count(seed: int) -> None:
     world, rng = FreezeWorld(), random.Random(seed)

@@ -15,7 +15,6 @@ from tests.support.broker.pubsub import subject, subscriber
 from tests.support.broker.world import message
 
 
-@pytest.mark.slow
 def test_backlogs_on_chained_exchanges_drain() -> None:
     world = FreezeWorld()
     for name in ("a", "b"):
@@ -35,7 +34,6 @@ def test_backlogs_on_chained_exchanges_drain() -> None:
     assert world.all_open() and world.depth("q") == (5000, 0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("batch_size", [1, 2, 3])
 @pytest.mark.parametrize("seed", range(10))
 def test_batched_drain_keeps_order_and_count(seed: int, batch_size: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,7 +67,6 @@ def test_batched_drain_keeps_order_and_count(seed: int, batch_size: int, monkeyp
         assert numbers == list(range(count))
 
 
-@pytest.mark.slow
 def test_parked_messages_reduce_new_credit() -> None:
     world = FreezeWorld()
     for name, type in (("x", "direct"), ("y", "fanout")):

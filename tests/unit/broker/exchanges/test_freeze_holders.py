@@ -149,7 +149,6 @@ def test_freeze_does_not_block_rest_of_session() -> None:
     assert world.bodies("q") == ["to q", "m", "to x"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("address", ["x", None])
 def test_credit_bounds_parked_messages(address: str | None) -> None:
     world = fanout()
@@ -167,7 +166,6 @@ def test_credit_bounds_parked_messages(address: str | None) -> None:
     assert world.depth("q") == (1000, 0) and sender.link.credit >= 500
 
 
-@pytest.mark.slow
 def test_credit_is_replenished_while_some_are_parked() -> None:
     world = fanout()
     sender = world.publisher(None)
@@ -638,7 +636,6 @@ def test_counters_update_once_at_thaw() -> None:
 # --- Backlogs and errors
 
 
-@pytest.mark.slow
 def test_backlog_drains_in_batches() -> None:
     world = fanout()
     freeze = world.held()

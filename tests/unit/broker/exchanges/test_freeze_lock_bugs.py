@@ -48,7 +48,6 @@ def test_other_exchange_can_be_bound_during_freeze() -> None:
     assert world.submit_bind("q", "", exchange="y").result(0) is True
 
 
-@pytest.mark.slow
 def test_queue_with_many_bindings_is_unbound_atomically() -> None:
     """Deleting such a queue stopped publishing for tens of seconds."""
     world = FreezeWorld()

@@ -243,7 +243,7 @@ class FreezeMachine(RuleBasedStateMachine):
         self.streams_are_ordered()
 
 
-TestFreezeMachine = pytest.mark.slow(FreezeMachine.TestCase)
+TestFreezeMachine = FreezeMachine.TestCase
 TestFreezeMachine.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)
 
 

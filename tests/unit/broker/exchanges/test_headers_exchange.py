@@ -332,7 +332,6 @@ values = st.one_of(
 entries = st.dictionaries(st.sampled_from("abc"), values, max_size=3)
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from(["all", "any"]), entries), max_size=8), entries)
 def test_index_matches_reference(bound: list[tuple[str, dict[str, Any]]], properties: dict[str, Any]) -> None:
     topology = Topology(8)
@@ -348,7 +347,6 @@ def test_index_matches_reference(bound: list[tuple[str, dict[str, Any]]], proper
     assert exchange.table.is_empty and exchange.table.size == 0
 
 
-@pytest.mark.slow
 @given(values, values)
 def test_comparable_preserves_equality(one: Any, other: Any) -> None:
     if one is not None and other is not None:

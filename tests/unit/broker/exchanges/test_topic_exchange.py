@@ -109,7 +109,6 @@ def reference_match(pattern: list[str], key: list[str]) -> bool:
     return bool(key) and pattern[0] in ("*", key[0]) and reference_match(pattern[1:], key[1:])
 
 
-@pytest.mark.slow
 def test_all_short_patterns_match_reference() -> None:
     patterns = [list(words) for size in (1, 2, 3) for words in product(("a", "b", "", "*", "#"), repeat=size)]
     every = [list(words) for size in (1, 2, 3) for words in product(("a", "b", "", "*"), repeat=size)]
@@ -125,7 +124,6 @@ def test_all_short_patterns_match_reference() -> None:
 words = st.lists(st.sampled_from(["a", "b", "c", "", "*", "#", "a*"]), min_size=1, max_size=6).map(".".join)
 
 
-@pytest.mark.slow
 @given(st.lists(words, max_size=30, unique_by=normalised), words, st.data())
 def test_trie_matches_reference(patterns: list[str], key: str, data: st.DataObject) -> None:
     root: Node[str] = Node()
@@ -143,7 +141,6 @@ def test_trie_matches_reference(patterns: list[str], key: str, data: st.DataObje
     assert root.is_empty == (set(removed) == set(patterns))
 
 
-@pytest.mark.slow
 @given(st.lists(words, max_size=30, unique_by=normalised), words, st.data())
 def test_bulk_removal_matches_single_removals(patterns: list[str], key: str, data: st.DataObject) -> None:
     root: Node[str] = Node()
@@ -209,7 +206,6 @@ def test_pathological_pattern_has_bounded_cost() -> None:
 # --- The persistent map
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 300), st.booleans())))
 def test_map_updates_preserve_old_versions(steps: list[tuple[int, bool]]) -> None:
     map_: PersistentMap[int] = PersistentMap()
@@ -228,7 +224,6 @@ def test_map_updates_preserve_old_versions(steps: list[tuple[int, bool]]) -> Non
         assert all(each.get(name) == value for name, value in expected.items())
 
 
-@pytest.mark.slow
 @given(
     st.dictionaries(st.integers(0, 300), st.integers()),
     st.dictionaries(st.integers(0, 300), st.one_of(st.none(), st.integers()), max_size=200),
@@ -243,7 +238,6 @@ def test_bulk_update_matches_dict(before: dict[int, int], changes: dict[int, int
     assert after.put(-1, 5).without(-1).size == len(expected)
 
 
-@pytest.mark.slow
 def test_update_copies_about_square_root_of_entries() -> None:
     map_: PersistentMap[int] = PersistentMap()
     for number in range(20_000):

@@ -45,7 +45,6 @@ def test_ids_are_unique_and_at_most_32_bytes(world: World) -> None:
     assert len(set(ids)) == 50 and all(0 < len(txn) <= 32 for txn in ids)
 
 
-@pytest.mark.slow
 def test_control_link_credit_is_replenished(world: World) -> None:
     controller = world.connect().controller()
     for _ in range(1500):

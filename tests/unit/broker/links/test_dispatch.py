@@ -41,7 +41,6 @@ def test_selector_filters_deliveries(world: World) -> None:
     assert peer.receiver().drain() == ["a", "b"]
 
 
-@pytest.mark.slow
 def test_drain_completes_after_long_scan(world: World) -> None:
     """Credit is drained only when nothing is left to send (AMQP 2.6.7), which takes several steps here."""
     peer = world.connect()
@@ -62,7 +61,6 @@ def test_drain_completes_after_long_scan(world: World) -> None:
     assert receiver.link.credit == 0 and receiver.receive() == ["found"]
 
 
-@pytest.mark.slow
 def test_detach_cancels_scan(world: World) -> None:
     peer = world.connect()
     sender = peer.sender()
@@ -223,7 +221,6 @@ def test_exclusive_consumer_fails_over_on_disconnect(world: World) -> None:
     assert second.receive() == ["1+1", "2+1", "3"]
 
 
-@pytest.mark.slow
 def test_concurrent_scans_are_interleaved(world: World) -> None:
     peer = world.connect()
     readers = []

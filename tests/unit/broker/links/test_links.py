@@ -77,7 +77,6 @@ def test_broker_settles_second_on_request(world: World) -> None:
     assert world.bodies() == ["m1"] and not peer.connection.engine.sessions[0].incoming
 
 
-@pytest.mark.slow
 def test_sender_credit_is_replenished(world: World) -> None:
     sender = world.connect().sender()
     for number in range(3000):
@@ -160,7 +159,6 @@ def test_drained_consumer_has_no_credit_left(world: World) -> None:
     assert first.receive() == [] and second.receive() == ["m1"]
 
 
-@pytest.mark.slow
 def test_output_buffer_applies_backpressure(world: World) -> None:
     sender = world.connect().sender()
     body = "x" * 200

@@ -99,7 +99,6 @@ def test_emulation_keeps_its_own_syntax():
     assert "orders" not in queue_names(world)
 
 
-@pytest.mark.slow
 @needs_proton
 def test_proton_publishes_and_gets_a_reply():
     from proton import Message

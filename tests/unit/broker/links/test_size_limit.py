@@ -488,7 +488,6 @@ def test_each_rejection_counts_once(mode: str) -> None:
     assert (denials.max_message_size_denied, denials.total_denials, vhost.max_message_size_denied) == (0, 0, 0)
 
 
-@pytest.mark.slow
 def test_error_does_not_contain_message_content() -> None:
     world = limited(on_oversize="link")
     sender = world.connect().sender()

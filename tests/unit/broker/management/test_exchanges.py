@@ -541,7 +541,6 @@ def test_deadlock_between_holders_is_detected(world: World) -> None:
     assert {one.call("THAW", EXCHANGE, lease=lease)[0] for lease in (first, result["lease"])} == {200}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_random_freezes_keep_order_and_count(world: World, seed: int) -> None:
     """Clients freeze, switch between blue and green, thaw, cancel, time out and disconnect while others send."""
@@ -619,7 +618,6 @@ def test_transactional_freeze_starts_at_commit(world: World) -> None:
     assert status == 200 and client.call("THAW", EXCHANGE, lease=result["lease"])[0] == 200
 
 
-@pytest.mark.slow
 def test_ended_leases_are_bounded(world: World) -> None:
     client = Client(world)
     leases = []

@@ -71,7 +71,6 @@ def test_purge_under_broker_j_type_refuses_misspelt_selector(world):
     assert world.bodies() == ["m1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("operation", ["CREATE", "UPDATE"])
 def test_null_durable_survives_restart(tmp_path, operation):
     world = StoredWorld(tmp_path)

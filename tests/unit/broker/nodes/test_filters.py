@@ -93,7 +93,6 @@ def test_selector_can_use_delivery_count(world: World) -> None:
     assert again.receive() == ["m1+1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "fragment"),
     [("colour = ", "colour = "), ("(" * 10_000, None), ("a = 'x" + "y" * 100_000, None),
@@ -148,7 +147,6 @@ def test_unknown_filter_is_ignored(world: World, value: Any, kind: str) -> None:
 # --- no-local
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("descriptor", NO_LOCAL_FORMS)
 @pytest.mark.parametrize("value", ["NoLocalFilter{}", [], None, True])
 def test_no_local_accepts_any_value(world: World, descriptor: Any, value: Any) -> None:

@@ -657,7 +657,6 @@ def test_subscription_view(world: World) -> None:
     ]
 
 
-@pytest.mark.slow
 def test_ended_subscriptions_leave_no_state(world: World) -> None:
     peer = world.connect()
     for number in range(200):

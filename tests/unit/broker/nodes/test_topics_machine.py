@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, multiple, precondition, rule
@@ -197,5 +196,5 @@ class TopicsMachine(RuleBasedStateMachine):
         assert len(self.world.broker.queues()) == len(views) == len(self.world.broker.exchange("amq.topic").bindings())
 
 
-TestTopicsMachine = pytest.mark.slow(TopicsMachine.TestCase)
+TestTopicsMachine = TopicsMachine.TestCase
 TestTopicsMachine.settings = settings(max_examples=examples(60), stateful_step_count=40, deadline=None)

@@ -153,7 +153,6 @@ def test_without_expiry_handles_symbolic_descriptor() -> None:
     )
 
 
-@pytest.mark.slow
 @given(
     st.lists(st.sampled_from([NULL, encode_timestamp(1), encode_string("abc"), encode_uint(700)]), max_size=13),
     st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), max_size=3),

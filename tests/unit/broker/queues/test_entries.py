@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -63,7 +62,6 @@ def test_entry_without_history_is_stored_as_bytes() -> None:
 numbers = st.lists(st.tuples(st.booleans(), st.integers(0, 40)), max_size=200)
 
 
-@pytest.mark.slow
 @given(numbers)
 def test_block_numbers_are_a_sorted_set(steps: list[tuple[bool, int]]) -> None:
     subject, model = BlockNumbers(), set()
@@ -90,7 +88,6 @@ steps = st.lists(
 )
 
 
-@pytest.mark.slow
 @settings(deadline=None)
 @given(steps)
 def test_level_matches_model(script: list[tuple[str, int]]) -> None:

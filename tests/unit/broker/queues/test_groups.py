@@ -279,7 +279,6 @@ def test_purge_and_drop_head_include_groups() -> None:
     assert rig.consumer(5).bodies() == "a4"
 
 
-@pytest.mark.slow
 def test_blocked_group_backlog_is_not_scanned(rig: QueueRig) -> None:
     busy = rig.consumer(1)
     rig.send(*(f"a{number}" for number in range(5000)), group="a")

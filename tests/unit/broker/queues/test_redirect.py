@@ -308,7 +308,6 @@ def test_redirect_operation(world: World) -> None:
 STEPS = st.lists(st.sampled_from(["a", "b", "pair", "end", "take a", "take b", "back a", "back b"]), max_size=60)
 
 
-@pytest.mark.slow
 @given(STEPS)
 def test_random_redirects_keep_order_and_count(steps: list[str]) -> None:
     world = World()

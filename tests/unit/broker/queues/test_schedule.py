@@ -175,7 +175,6 @@ def test_messages_due_together_keep_order(world: World) -> None:
     assert world.bodies() == list("abcde")
 
 
-@pytest.mark.slow
 def test_consumed_messages_leave_schedule(world: World) -> None:
     peer = world.connect()
     sender, receiver = peer.sender(), peer.receiver()
@@ -191,7 +190,6 @@ def test_consumed_messages_leave_schedule(world: World) -> None:
 # --- Timer cleanup
 
 
-@pytest.mark.slow
 def test_timers_do_not_retain_deleted_nodes(world: World) -> None:
     peer = world.connect()
     for number in range(200):
@@ -212,7 +210,6 @@ def test_timers_do_not_retain_deleted_nodes(world: World) -> None:
     assert len(world.broker._timers) == 0 and not world.broker.subscriptions()
 
 
-@pytest.mark.slow
 def test_discharge_frees_transaction_timers() -> None:
     world = World({"policy": {"transaction_timeout": 3600, "transaction_idle_timeout": 3600}})
     peer = world.connect()

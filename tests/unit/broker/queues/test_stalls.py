@@ -72,7 +72,6 @@ def test_group_leaves_its_idle_owner_when_groups_stop_being_sticky(world):
     assert other.receive() == ["b"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("has_busy_group", "most"), [(False, 0), (True, 70)])
 def test_finished_groups_are_freed_although_every_consumer_has_a_selector(has_busy_group, most):
     world = World({"queues": {"q": {"sticky_groups": False}}})

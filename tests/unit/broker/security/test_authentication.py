@@ -84,7 +84,6 @@ def test_empty_users_file_rejects_all_logins() -> None:
     assert not world.connect(sasl=SaslClient(username="u", password="p"), trusted=False).failed
 
 
-@pytest.mark.slow
 def test_users_file_reload_keeps_configured_users() -> None:
     world = World(USERS)
     world.broker.authentication.set_file_users({"bob": User("word"), "alice": User("other")})
@@ -195,7 +194,6 @@ def test_certificate_holder_cannot_impersonate() -> None:
 # SASLprep.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mechanism", ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"])
 @pytest.mark.parametrize(
     ("name", "typed", "password", "sent"),
@@ -283,7 +281,6 @@ def scram_parameters(broker: Authentication, *names: str) -> list[tuple[bytes, i
     return [(key.salt, key.iterations) for key in keys]
 
 
-@pytest.mark.slow
 def test_decoy_salt_survives_reload_and_restart() -> None:
     """Real salts do not change, so a changing salt would reveal that a user does not exist."""
     users, names = salted("alice", "bob") | salted("carl", iterations=5000), ("alice", "carl", "nobody", "somebody")

@@ -310,7 +310,6 @@ def test_replacing_subscription_requires_old_topic_access(sources: list[str], re
     assert [each.depth for each in world.broker.queues()] == [0 if replaced else 1]
 
 
-@pytest.mark.slow
 def test_link_denial_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     """The first ten denials are logged, then the 100th, the 1,000th and so on."""
     world = policy_world(targets=[])
@@ -405,7 +404,6 @@ def test_anonymous_sender_is_checked_per_message(settings: dict[str, Any]) -> No
 # --- User-id
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("address", ["q", None, "amq.fanout"])
 def test_foreign_user_id_is_rejected(address: str | None) -> None:
     world = policy_world(allow_user_id_proxy=False)

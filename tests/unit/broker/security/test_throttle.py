@@ -56,7 +56,6 @@ def test_host_is_forgotten_after_delayed_success() -> None:
     assert throttle.record_attempt("h", True, 100.0) == 100.0 and len(throttle) == 0
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(st.booleans(), st.floats(0, 2 * RETENTION_SECONDS)), max_size=60))
 def test_delay_stays_within_bounds(attempts: list[tuple[bool, float]]) -> None:
     throttle, now, failures = LoginThrottle(), 0.0, 0

@@ -64,7 +64,6 @@ def annotating_outcome(size: int) -> Modified:
 # --- Annotations in the modified outcome (AMQP 3.4.5)
 
 
-@pytest.mark.slow
 def test_annotating_too_many_messages_ends_session() -> None:
     """One frame could otherwise cause a gigabyte of copying. No message is lost."""
     world = World()
@@ -77,7 +76,6 @@ def test_annotating_too_many_messages_ends_session() -> None:
     assert all(b"x-note" not in payload for payload in world.queue().payloads())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 5_000])
 def test_annotations_within_limit_are_applied(size: int) -> None:
     world = World()
@@ -93,7 +91,6 @@ def test_single_message_accepts_large_annotations() -> None:
     assert not peer.ended and len(next(iter(world.queue().payloads()))) > 60_000
 
 
-@pytest.mark.slow
 def test_annotation_limit_applies_in_transaction() -> None:
     world = World()
     count = MAX_ADDED_BYTES // MIN_COST_BYTES + 1
@@ -113,7 +110,6 @@ def test_default_outcome_annotation_size_is_limited() -> None:
             assert receiver.error is not None and receiver.error.condition == "amqp:invalid-field"
 
 
-@pytest.mark.slow
 def test_annotating_default_outcome_limits_unsettled() -> None:
     world = World()
     peer, receiver = receiver_holding(
@@ -198,7 +194,6 @@ def test_binding_with_oversized_selector_is_rejected() -> None:
     assert status == 400 and f"the limit is {MAX_SELECTOR_SIZE}" in description
 
 
-@pytest.mark.slow
 def test_total_selector_size_per_connection_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     assert MAX_SIZE_PER_CONNECTION >= 1 << 19  # a smaller limit keeps the test fast
     monkeypatch.setattr(selectors, "MAX_SIZE_PER_CONNECTION", 50_000)
@@ -249,19 +244,16 @@ def test_step_scans_up_to_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     assert scanned_in_first_step(World(), "a=1", message("m"), monkeypatch) == selection.SCAN_BUDGET
 
 
-@pytest.mark.slow
 def test_long_selector_reduces_messages_scanned(monkeypatch: pytest.MonkeyPatch) -> None:
     scanned = scanned_in_first_step(World(), " AND ".join(["a+1=a+1"] * 600), message("m"), monkeypatch)
     assert 1 <= scanned <= 4
 
 
-@pytest.mark.slow
 def test_large_messages_reduce_messages_scanned(monkeypatch: pytest.MonkeyPatch) -> None:
     scanned = scanned_in_first_step(World(), "a=1", message("m" * 100_000), monkeypatch, 200)
     assert 1 <= scanned <= 50
 
 
-@pytest.mark.slow
 def test_queues_share_scan_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     peer = world.connect()
@@ -286,7 +278,6 @@ def properties_of(size: int) -> bytes:
     return b"\x00\x53\x74\xd1" + (len(pairs) + 4).to_bytes(4, "big") + count + pairs
 
 
-@pytest.mark.slow
 def test_oversized_properties_match_no_selector() -> None:
     world = World()
     sender = world.connect().sender()
@@ -328,7 +319,6 @@ def test_duplicate_section_is_rejected(section: bytes) -> None:
     assert outcome.error.condition == "amqp:decode-error"
 
 
-@pytest.mark.slow
 def test_oversized_management_request_is_rejected() -> None:
     world = World()
     items = [{"queue": "q", "key": f"{number}"} for number in range(MAX_REQUEST_SIZE // 20)]
@@ -354,7 +344,6 @@ def test_query_attribute_count_is_limited() -> None:
     assert f"the limit is {MAX_COLUMNS}" in description
 
 
-@pytest.mark.slow
 def test_unread_management_responses_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A 100-byte request can produce a 1 MB response."""
     monkeypatch.setattr(management_links, "MAX_UNREAD_BYTES", 10_000)
@@ -376,7 +365,6 @@ def test_unread_management_responses_are_bounded(monkeypatch: pytest.MonkeyPatch
 # --- Retained state
 
 
-@pytest.mark.slow
 def test_unused_consumer_priorities_are_freed() -> None:
     """Any integer is a valid priority, so a peer could create an unlimited number of levels."""
     world = World()
@@ -389,7 +377,6 @@ def test_unused_consumer_priorities_are_freed() -> None:
     assert isinstance(rotation, Rotation) and len(rotation.ranks) < 50
 
 
-@pytest.mark.slow
 def test_priority_order_survives_consumer_churn() -> None:
     world = World()
     peer = world.connect()

@@ -9,7 +9,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -195,4 +194,4 @@ class BatchingMachine(RuleBasedStateMachine):
 BatchingMachine.TestCase.settings = settings(
     max_examples=examples(60), stateful_step_count=50, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-TestBatchingMachine = pytest.mark.slow(BatchingMachine.TestCase)
+TestBatchingMachine = BatchingMachine.TestCase

@@ -88,7 +88,6 @@ def test_wrapped_memory_error_counts_and_other_errors_do_not(tracker):
     assert fail(tracker, create_context(), cycle) is KeyError
 
 
-@pytest.mark.slow
 def test_dead_letter_for_a_memory_error_outside_the_handler_stops_a_used_process(tracker):
     with StopSignals() as signals:
         tracker.observe(create_context(), MemoryError())

@@ -34,7 +34,6 @@ async def drain(session: aio.Session, name: str = "q") -> list[str]:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("timeout", [None, 0, 0.001])
 def test_cancelled_receive_loses_and_duplicates_nothing(url: str, timeout: float | None) -> None:
     async def scenario() -> None:
@@ -73,7 +72,6 @@ def test_receive_works_after_cancelled_drain(proxy: MutableProxy) -> None:
     run_scenario(scenario())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("call", ["commit", "rollback"])
 def test_cancelled_discharge_is_atomic(url: str, call: str) -> None:
     async def scenario() -> None:
@@ -108,7 +106,6 @@ def test_cancelled_send_leaves_session_usable(url: str) -> None:
     run_scenario(scenario())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("what", ["consumer", "producer", "session", "connection"])
 def test_cancelled_close_can_be_repeated(url: str, broker: jmsish.EmbeddedBroker, what: str) -> None:
     async def scenario() -> None:
@@ -172,7 +169,6 @@ def test_cancelled_close_releases_prefetched_messages(url: str) -> None:
     run_scenario(scenario())
 
 
-@pytest.mark.slow
 def test_cancelled_create_consumer_leaks_nothing(url: str, broker: jmsish.EmbeddedBroker) -> None:
 
     async def scenario(iterations: int) -> None:
@@ -197,7 +193,6 @@ def test_cancelled_create_consumer_leaks_nothing(url: str, broker: jmsish.Embedd
         run_scenario(scenario(iterations))
 
 
-@pytest.mark.slow
 def test_cancelled_create_leaks_no_session_or_producer(url: str) -> None:
 
     async def scenario() -> None:
@@ -222,7 +217,6 @@ def test_cancelled_create_leaks_no_session_or_producer(url: str) -> None:
     run_scenario(scenario())
 
 
-@pytest.mark.slow
 def test_cancelled_create_leaks_no_temporary_queue(url: str, broker: jmsish.EmbeddedBroker) -> None:
 
     async def scenario(iterations: int) -> None:
@@ -238,7 +232,6 @@ def test_cancelled_create_leaks_no_temporary_queue(url: str, broker: jmsish.Embe
         run_scenario(scenario(iterations))
 
 
-@pytest.mark.slow
 def test_cancelled_connect_leaks_no_connection(url: str, broker: jmsish.EmbeddedBroker) -> None:
     async def scenario() -> None:
         for iterations in ITERATIONS:
@@ -310,7 +303,6 @@ STEPS = st.lists(
 )
 
 
-@pytest.mark.slow
 @given(steps=STEPS, prefetch=st.sampled_from([0, 1, 3, 100]), consumers=st.integers(1, 2), tcp=st.booleans())
 def test_random_cancellations_lose_no_message(steps: list[Step], prefetch: int, consumers: int, tcp: bool) -> None:
     """Each message is either committed once or still in the queue."""
@@ -407,7 +399,6 @@ def test_internal_error_fails_all_waiters(url: str, monkeypatch: pytest.MonkeyPa
     run_scenario(scenario())
 
 
-@pytest.mark.slow
 def test_unclosed_connection_warns_when_collected(broker: jmsish.EmbeddedBroker) -> None:
     async def scenario() -> None:
         connection = await aio.connect(broker.url)

@@ -24,7 +24,6 @@ async def chunks() -> AsyncIterator[bytes]:
         await asyncio.sleep(0)
 
 
-@pytest.mark.slow
 def test_cancelled_streamed_send_is_atomic(url: str) -> None:
 
     async def scenario() -> None:

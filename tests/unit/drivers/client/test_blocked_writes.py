@@ -37,7 +37,6 @@ def pair() -> Iterator[tuple[SocketTransport, socket.socket]]:
         peer.close()
 
 
-@pytest.mark.slow
 def test_unsent_bytes_precede_next_write(pair: tuple[SocketTransport, socket.socket]) -> None:
     transport, peer = pair
     sent = b"".join(b"%08d" % number for number in range(1 << 20))
@@ -58,7 +57,6 @@ def test_unsent_bytes_precede_next_write(pair: tuple[SocketTransport, socket.soc
     assert bytes(read) == sent + b"behind it" + b"end"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_first", [True, False])
 def test_pending_input_interrupts_blocked_write(pair: tuple[SocketTransport, socket.socket], is_first: bool) -> None:
     """The input arrives either before or during the write."""
@@ -87,7 +85,6 @@ def _read(peer: socket.socket, size: int) -> bytes:
     return bytes(read)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["tcp", "tls", "ws", "wss"])
 def test_interleaved_reads_and_writes_lose_nothing(kind: str) -> None:
     """The broker stops reading while its output is unread, so each direction depends on the other."""
@@ -134,7 +131,6 @@ class BackpressureRelay(Relay):
                     self._flowing.set()
 
 
-@pytest.mark.slow
 def test_blocked_client_keeps_reading_in_background(broker: jmsish.EmbeddedBroker) -> None:
     """The broker stops reading while its output is unread, so the two would otherwise deadlock."""
     piece, count = bytes(200_000), 80
@@ -249,7 +245,6 @@ def test_blocked_stream_is_aborted(proxy: MutableProxy, broker: jmsish.EmbeddedB
     result_or_error(connection.close)
 
 
-@pytest.mark.slow
 def test_blocked_async_send_completes_once(proxy: MutableProxy, broker: jmsish.EmbeddedBroker) -> None:
     connection = jmsish.connect(proxy.url, send_timeout=0.005)
     session = connection.create_session()

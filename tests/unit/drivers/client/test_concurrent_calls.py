@@ -7,7 +7,6 @@ import pytest
 from tests.generated.stress import pairs
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("at", "count"), [("vm", 52), ("tcp", 8)])
 def test_concurrent_calls_follow_jms_and_lose_nothing(at: str, count: int) -> None:
     for seed in range(1, count + 1):

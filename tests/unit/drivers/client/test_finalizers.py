@@ -36,7 +36,6 @@ def half_read(session: Any, queue: Any) -> Any:
     return reader
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("no_collection")
 @pytest.mark.parametrize("half_used", [half_browsed, half_read])
 def test_finalizer_under_connection_lock_does_not_deadlock(

@@ -17,7 +17,6 @@ from tests.support.relay import onward
 # Overhead.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("waiting", [False, True])
 def test_idle_connection_sleeps(url: str, waiting: bool) -> None:
     """It wakes only a few times per second, with or without a blocked receive."""
@@ -48,7 +47,6 @@ def test_blocked_receive_does_not_delay_other_session(url: str) -> None:
     assert waiting.result(TIMEOUT) is None
 
 
-@pytest.mark.slow
 def test_standby_reader_does_not_sleep_while_data_arrives(url: str) -> None:
     connection = jmsish.connect(url)
     session = connection.create_session()
@@ -72,7 +70,6 @@ def test_standby_reader_does_not_sleep_while_data_arrives(url: str) -> None:
 # Concurrency.
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lossy", [False, True])
 @pytest.mark.parametrize("at", ["vm", "tcp"])
 @pytest.mark.parametrize("seed", [1, 2])
@@ -81,7 +78,6 @@ def test_threads_lose_and_duplicate_nothing(at: str, seed: int, lossy: bool) -> 
     assert in_thread(lambda: stress.play(at, seed, 6, 80, lossy)).result(3 * TIMEOUT) == []
 
 
-@pytest.mark.slow
 def test_stalled_peer_fails_send() -> None:
     with jmsish.EmbeddedBroker() as broker, socket.create_server(("127.0.0.1", 0)) as server:
         listener = broker.listen()
@@ -119,7 +115,6 @@ def stalling_relay(server: socket.socket, port: int) -> None:
     far.close()
 
 
-@pytest.mark.slow
 def test_listeners_closed_from_other_threads_lose_nothing(url: str) -> None:
     connection = jmsish.connect(url)
     seen: list[str] = []

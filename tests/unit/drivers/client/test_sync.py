@@ -74,7 +74,6 @@ def delayed(broker: jmsish.EmbeddedBroker) -> Iterator[None]:
 # Connection loss.
 
 
-@pytest.mark.slow
 def test_loss_ends_all_waiters_and_threads(url: str, broker: jmsish.EmbeddedBroker) -> None:
     broker.declare_queue("full", max_messages=1, overflow="block")
     threads = Threads()
@@ -122,7 +121,6 @@ def test_session_close_fails_send_waiting_for_credit(broker: jmsish.EmbeddedBrok
     connection.close()
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_connections_leak_no_threads_or_descriptors(url: str) -> None:
 
@@ -145,7 +143,6 @@ def test_connections_leak_no_threads_or_descriptors(url: str) -> None:
     assert len(os.listdir("/proc/self/fd")) <= files + 2
 
 
-@pytest.mark.slow
 def test_unclosed_connection_warns_when_collected(broker: jmsish.EmbeddedBroker, url: str) -> None:
     connection = jmsish.connect(url)
     session = connection.create_session()
@@ -159,7 +156,6 @@ def test_unclosed_connection_warns_when_collected(broker: jmsish.EmbeddedBroker,
     join_all([standby])
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_fork_invalidates_connection_only_in_child(url: str) -> None:
@@ -203,7 +199,6 @@ def interrupt() -> Iterator[Callable[[], None]]:
     signal.signal(signal.SIGINT, before)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("other_reader", [False, True])
 def test_interrupted_receive_leaves_connection_usable(
     url: str, interrupt: Callable[[], None], other_reader: bool
@@ -291,7 +286,6 @@ def test_internal_error_fails_all_waiters(url: str, monkeypatch: pytest.MonkeyPa
 # -- listeners and callbacks ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [SystemExit, KeyboardInterrupt, RuntimeError])
 def test_any_listener_exception_causes_redelivery(url: str, kind: type[BaseException]) -> None:
     connection = jmsish.connect(url)
@@ -359,7 +353,6 @@ def test_receive_waits_for_idle_listener_thread(url: str) -> None:
     connection.close()
 
 
-@pytest.mark.slow
 def test_removing_listener_loses_no_message(broker: jmsish.EmbeddedBroker, url: str) -> None:
     connection = jmsish.connect(url)
     session = connection.create_session()

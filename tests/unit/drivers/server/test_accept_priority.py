@@ -282,7 +282,6 @@ def test_iteration_serves_one_pending_connection_last(tcp: ToyServer, monkeypatc
     assert all("d" not in handled[:-1] and handled.count("a") <= 1 for handled in iterations)
 
 
-@pytest.mark.slow
 def test_replies_start_before_all_sockets_are_read(tcp: ToyServer, monkeypatch: pytest.MonkeyPatch) -> None:
     host = [tcp.connect(f"c{number}") for number in range(100)]
     read_before_an_answer: list[int] = []

@@ -81,7 +81,6 @@ def test_reader_is_woken_by_another_connection() -> None:
     driver.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_concurrent_senders_keep_order(seed: int) -> None:
     driver, broker = create_driver()
@@ -120,7 +119,6 @@ def test_concurrent_senders_keep_order(seed: int) -> None:
     driver.stop()
 
 
-@pytest.mark.slow
 def test_stress_strict_ping_pong_loses_no_wake_up() -> None:
     """Each side blocks on the other's reply, so one lost wakeup would hang the test."""
     driver, _ = create_driver()
@@ -142,7 +140,6 @@ def test_stress_strict_ping_pong_loses_no_wake_up() -> None:
     driver.stop()
 
 
-@pytest.mark.slow
 def test_sender_hands_off_endless_work() -> None:
     """Reader callbacks that keep replying must not trap the sending thread."""
     driver, _ = create_driver()
@@ -184,7 +181,6 @@ def test_call_runs_step_after_result_or_error() -> None:
 # Slow readers.
 
 
-@pytest.mark.slow
 def test_slow_reader_uses_bounded_memory() -> None:
     driver, broker = create_driver()
     end, other = connect(driver), connect(driver)
@@ -200,7 +196,6 @@ def test_slow_reader_uses_bounded_memory() -> None:
     driver.stop()
 
 
-@pytest.mark.slow
 def test_slow_reader_thread_is_resumed() -> None:
     driver, _ = create_driver()
     end, count = connect(driver), 20_000
@@ -491,7 +486,6 @@ def test_stop_closes_connections_and_wakes_readers() -> None:
         ends[0].send(b"echo\n")
 
 
-@pytest.mark.slow
 def test_collected_driver_stops_its_thread() -> None:
     driver, _ = create_driver()
     end = connect(driver, "end")

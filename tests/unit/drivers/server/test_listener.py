@@ -148,7 +148,6 @@ def test_half_close_receives_pending_output(tcp: ToyServer) -> None:
     assert read_to_eof(client) == b"one\ntwo\n"
 
 
-@pytest.mark.slow
 def test_reset_during_output(tcp: ToyServer) -> None:
     client = connect_raw(tcp)
     client.sendall(b"flood 30000 1000\n")
@@ -192,7 +191,6 @@ def test_accept_retries_when_out_of_descriptors(tcp: ToyServer, monkeypatch: pyt
 # Slow peers.
 
 
-@pytest.mark.slow
 def test_slow_reader_is_bounded_and_isolated(net: ToyServer) -> None:
     slow, other, count = net.connect(), net.connect(), 30_000
     slow.send(b"flood %d 1000\n" % count)
@@ -206,7 +204,6 @@ def test_slow_reader_is_bounded_and_isolated(net: ToyServer) -> None:
         assert int(lines.next()[:8]) == number
 
 
-@pytest.mark.slow
 def test_many_slow_readers_at_once(tcp: ToyServer) -> None:
     count, clients = 8000, [tcp.connect() for _ in range(5)]
     got: list[int] = []
@@ -232,7 +229,6 @@ def test_one_byte_at_a_time(tcp: ToyServer) -> None:
     assert read_to_eof(client) == b"slowly\nbye\n"
 
 
-@pytest.mark.slow
 def test_connection_timers_over_sockets(net: ToyServer) -> None:
     transport = net.connect()
     transport.send(b"beat 0.01\n")
@@ -243,7 +239,6 @@ def test_connection_timers_over_sockets(net: ToyServer) -> None:
 # Memory and TCP on one broker.
 
 
-@pytest.mark.slow
 def test_pipe_and_socket_exchange_messages(net: ToyServer) -> None:
     far, near = net.connect("far"), net.driver.connect("vm://toy")
     assert near.recv(0) == b"hello\n"
@@ -256,7 +251,6 @@ def test_pipe_and_socket_exchange_messages(net: ToyServer) -> None:
     near.close()
 
 
-@pytest.mark.slow
 def test_stream_from_pipe_to_socket_and_back(net: ToyServer) -> None:
     far, near, count = net.connect("far"), net.driver.connect("vm://toy"), 5000
     near.send(b"name near\n")
@@ -281,7 +275,6 @@ def test_stream_from_pipe_to_socket_and_back(net: ToyServer) -> None:
 # Shutdown.
 
 
-@pytest.mark.slow
 def test_stop_closes_all_connections_gracefully(net: ToyServer) -> None:
     transports = [net.connect() for _ in range(5)]
     received: list[bytes] = []
@@ -303,7 +296,6 @@ def test_stop_closes_all_connections_gracefully(net: ToyServer) -> None:
         socket.create_connection(("127.0.0.1", net.port), timeout=TIMEOUT)
 
 
-@pytest.mark.slow
 def test_stop_does_not_wait_for_stalled_peer(tcp: ToyServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsish.drivers.server.listener._STOP_GRACE", 0.02)
     stalled = connect_raw(tcp)
@@ -314,7 +306,6 @@ def test_stop_does_not_wait_for_stalled_peer(tcp: ToyServer, monkeypatch: pytest
     stalled.close()
 
 
-@pytest.mark.slow
 def test_stop_leaks_no_threads_or_descriptors() -> None:
     before = set(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else set()
     threads = Threads()
@@ -345,7 +336,6 @@ def test_stopped_broker_rejects_connections(tcp: ToyServer) -> None:
     client.close()
 
 
-@pytest.mark.slow
 def test_outlet_repr_shows_tls(tls: ToyServer) -> None:
     tls.connect()
     (outlet,) = tls.reactor._outlets

@@ -123,7 +123,6 @@ def test_new_connection_evicts_silent_one() -> None:
                 session.create_producer(session.create_queue("q")).send("works")
 
 
-@pytest.mark.slow
 def test_stalled_consumer_is_dropped_and_messages_requeued(caplog: pytest.LogCaptureFixture) -> None:
     with EmbeddedBroker(config={"limits": {"stall_timeout": 0.3}}) as broker:
         listener = broker.listen()
@@ -159,7 +158,6 @@ def _consumer_frames() -> bytes:
     ))  # fmt: skip
 
 
-@pytest.mark.slow
 def test_repeated_resets_leak_nothing() -> None:
     with EmbeddedBroker() as broker:
         listener = broker.listen()

@@ -81,7 +81,6 @@ def test_slicing_preserves_bytes() -> None:
 # In the driver.
 
 
-@pytest.mark.slow
 def test_small_request_overtakes_flood(driver: BrokerDriver) -> None:
     (flood, flooded), (other, other_sink) = open_entry(driver), open_entry(driver)
     driver.enqueue(flood, b"echo x\n" * 100_000)
@@ -97,7 +96,6 @@ def test_small_request_overtakes_flood(driver: BrokerDriver) -> None:
     assert flooded.output.count(b"x\n") == 100_000 and flooded.resumed >= 1 and not flood.backlog.chunks
 
 
-@pytest.mark.slow
 def test_round_yields_to_pending_io(driver: BrokerDriver) -> None:
     (flood, flooded) = open_entry(driver)
     driver.io_pending = lambda: True
@@ -181,7 +179,6 @@ def test_small_input_is_processed_immediately(driver: BrokerDriver) -> None:
     assert not entry.backlog.chunks and sink.output.count(b"x\n") == SMALL_INPUT // 7
 
 
-@pytest.mark.slow
 def test_new_input_follows_backlog(driver: BrokerDriver) -> None:
     (entry, sink) = open_entry(driver)
     driver.feed(entry, b"echo x\n" * 50_000)
@@ -192,7 +189,6 @@ def test_new_input_follows_backlog(driver: BrokerDriver) -> None:
     assert sink.output.endswith(b"last\n")
 
 
-@pytest.mark.slow
 def test_eof_follows_backlog(driver: BrokerDriver) -> None:
     (entry, sink) = open_entry(driver)
     driver.feed(entry, b"echo x\n" * 50_000)
@@ -266,7 +262,6 @@ def test_failed_connection_drops_backlog(driver: BrokerDriver) -> None:
     assert entry.removed and sink.ended and not backlog.chunks
 
 
-@pytest.mark.slow
 def test_pipe_input_is_not_sliced(driver: BrokerDriver) -> None:
     pipe = driver.connect("vm://toy")
     pipe.recv_nowait()

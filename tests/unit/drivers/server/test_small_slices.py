@@ -24,7 +24,6 @@ def url(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, broker:
     return f"amqp://127.0.0.1:{broker.listen().port}"
 
 
-@pytest.mark.slow
 def test_large_stream_round_trip(url: str) -> None:
     with jmsish.connect(url, stream_threshold=10_000) as connection:
         session = connection.create_session()
@@ -38,7 +37,6 @@ def test_large_stream_round_trip(url: str) -> None:
         assert consumer.receive_no_wait() is None
 
 
-@pytest.mark.slow
 def test_concurrent_transactions(url: str, broker: jmsish.EmbeddedBroker) -> None:
     """Workers forward messages and roll back every third batch. Each message arrives once, in order."""
     count, workers = 60, 4

@@ -20,7 +20,6 @@ def read_exactly(transport, size: int) -> bytes:
     return data
 
 
-@pytest.mark.slow
 def test_round_trip(toy: ToyServer) -> None:
     transport = toy.connect()
     assert transport.recv_nowait() is None
@@ -31,14 +30,12 @@ def test_round_trip(toy: ToyServer) -> None:
     assert not transport.closed
 
 
-@pytest.mark.slow
 def test_peer_has_a_name(toy: ToyServer) -> None:
     transport = toy.connect()
     assert transport.peer == ("vm://toy" if toy.kind == "pipe" else f"127.0.0.1:{toy.port}")
     assert transport.peer in repr(transport) and "open" in repr(transport)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 7, 10_000])
 def test_fragmented_input(toy: ToyServer, size: int) -> None:
     transport, sent = toy.connect(), b"".join(b"echo %d\n" % number for number in range(100))
@@ -48,7 +45,6 @@ def test_fragmented_input(toy: ToyServer, size: int) -> None:
     assert read_exactly(transport, len(expected)) == expected
 
 
-@pytest.mark.slow
 def test_large_payload_round_trip(toy: ToyServer) -> None:
     transport = toy.connect()
     line = bytes(range(32, 127)) * 50_000
@@ -58,7 +54,6 @@ def test_large_payload_round_trip(toy: ToyServer) -> None:
     writer.join(TIMEOUT)
 
 
-@pytest.mark.slow
 def test_timeout_loses_nothing(toy: ToyServer) -> None:
     transport = toy.connect()
     for timeout in (0, 0.01):
@@ -78,7 +73,6 @@ def test_reader_waits_while_another_thread_sends(toy: ToyServer) -> None:
     assert got == [b"to the reader\n"]
 
 
-@pytest.mark.slow
 def test_interrupt_wakes_reader_without_closing(toy: ToyServer) -> None:
     transport = toy.connect()
     out = threading.Event()
@@ -97,7 +91,6 @@ def test_interrupt_wakes_reader_without_closing(toy: ToyServer) -> None:
     assert transport.recv(TIMEOUT) == b"goes on\n"
 
 
-@pytest.mark.slow
 def test_early_interrupt_applies_to_next_wait(toy: ToyServer) -> None:
     transport = toy.connect()
     transport.interrupt()
@@ -108,7 +101,6 @@ def test_early_interrupt_applies_to_next_wait(toy: ToyServer) -> None:
         transport.recv(0.01)
 
 
-@pytest.mark.slow
 def test_close_wakes_reader(toy: ToyServer) -> None:
     transport = toy.connect()
     got: list[bytes] = []
@@ -126,7 +118,6 @@ def test_close_wakes_reader(toy: ToyServer) -> None:
     assert got == [b""] and transport.closed
 
 
-@pytest.mark.slow
 def test_after_close(toy: ToyServer) -> None:
     transport = toy.connect()
     transport.send(b"echo unread\n")
@@ -139,7 +130,6 @@ def test_after_close(toy: ToyServer) -> None:
     transport.interrupt()
 
 
-@pytest.mark.slow
 def test_broker_sees_close(toy: ToyServer) -> None:
     transport, watcher = toy.connect("mine"), toy.connect("watcher")
     transport.close()
@@ -151,7 +141,6 @@ def test_broker_sees_close(toy: ToyServer) -> None:
             break
 
 
-@pytest.mark.slow
 def test_final_output_precedes_eof(toy: ToyServer) -> None:
     transport = toy.connect()
     transport.send(b"nonsense\n")
@@ -161,7 +150,6 @@ def test_final_output_precedes_eof(toy: ToyServer) -> None:
     assert not transport.closed
 
 
-@pytest.mark.slow
 def test_send_to_closed_peer_eventually_fails(toy: ToyServer) -> None:
     transport = toy.connect()
     transport.send(b"bye\n")
@@ -173,7 +161,6 @@ def test_send_to_closed_peer_eventually_fails(toy: ToyServer) -> None:
             transport.send(b"echo anybody there\n")
 
 
-@pytest.mark.slow
 def test_connections_do_not_mix(toy: ToyServer) -> None:
     transports = [toy.connect(f"n{number}") for number in range(10)]
     for number, transport in enumerate(transports):
@@ -182,7 +169,6 @@ def test_connections_do_not_mix(toy: ToyServer) -> None:
         assert LineReader(transport).next() == b"from %d" % ((number - 1) % 10)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("count", [6])
 def test_concurrent_senders_keep_order(toy: ToyServer, count: int) -> None:
     rounds, failures = 100, []

@@ -126,7 +126,6 @@ def test_close_wakes_blocked_sender(silent: socket.socket) -> None:
     peer.close()
 
 
-@pytest.mark.slow
 def test_slow_peer_gets_everything_in_order(silent: socket.socket) -> None:
     transport, peer = pair(silent)
     expected = b"".join(b"%08d" % number for number in range(1 << 20))
@@ -165,7 +164,6 @@ def test_stale_wakeup_is_cleared(silent: socket.socket) -> None:
     peer.close()
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_close_in_child_keeps_parent_connection(tcp: ToyServer) -> None:

@@ -36,7 +36,6 @@ def handshake(server: TlsCodec, client: TlsCodec) -> None:
 # The codec: no socket.
 
 
-@pytest.mark.slow
 def test_round_trip() -> None:
     server, client = codecs(server_context(), client_context())
     handshake(server, client)
@@ -53,7 +52,6 @@ def test_round_trip() -> None:
     assert server.peer_certificate() is None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 7])
 def test_fragmented_handshake(size: int) -> None:
     server, client = codecs(server_context(), client_context())
@@ -66,7 +64,6 @@ def test_fragmented_handshake(size: int) -> None:
     assert server.established and client.established
 
 
-@pytest.mark.slow
 def test_trailing_dot_is_stripped_from_host_name() -> None:
     """RFC 6066, section 3."""
     server = TlsCodec(server_context(), server_side=True)
@@ -75,7 +72,6 @@ def test_trailing_dot_is_stripped_from_host_name() -> None:
     assert client.peer_certificate() is not None
 
 
-@pytest.mark.slow
 def test_concurrent_send_and_receive() -> None:
     server, client = codecs(server_context(), client_context())
     handshake(server, client)
@@ -96,7 +92,6 @@ def test_concurrent_send_and_receive() -> None:
     assert server.receive(sent) == b"z" * 500_000
 
 
-@pytest.mark.slow
 def test_close_notify_ends_input_only() -> None:
     server, client = codecs(server_context(), client_context())
     handshake(server, client)
@@ -109,7 +104,6 @@ def test_close_notify_ends_input_only() -> None:
     assert server.receive(client.take()) == b"our side is open" and not server.ended
 
 
-@pytest.mark.slow
 def test_damaged_record() -> None:
     server, client = codecs(server_context(), client_context())
     handshake(server, client)
@@ -121,7 +115,6 @@ def test_damaged_record() -> None:
         server.receive(bytes(encoded))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "expected"),
     [
@@ -144,7 +137,6 @@ def test_peer_without_tls(first: bytes, expected: str, server_side: bool) -> Non
 # The client.
 
 
-@pytest.mark.slow
 def test_untrusted_certificate(tls: ToyServer) -> None:
     expected = rf"^cannot connect to 127\.0\.0\.1:{tls.port}: TLS: the certificate was not accepted: "
     with pytest.raises(ConnectionLostError, match=expected):
@@ -152,7 +144,6 @@ def test_untrusted_certificate(tls: ToyServer) -> None:
     tls.connect()
 
 
-@pytest.mark.slow
 def test_certificate_for_another_host(tls: ToyServer) -> None:
     with pytest.raises(ConnectionLostError, match="the certificate was not accepted: Hostname mismatch.*other.example"):
         connect_tcp(
@@ -160,7 +151,6 @@ def test_certificate_for_another_host(tls: ToyServer) -> None:
         )
 
 
-@pytest.mark.slow
 def test_server_hostname_override(tls: ToyServer) -> None:
     transport = connect_tcp(
         "127.0.0.1", tls.port, timeout=TIMEOUT, ssl_context=client_context(), server_hostname="localhost"
@@ -205,7 +195,6 @@ def read_to_eof(client: socket.socket) -> bytes:
     return data
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("first", "expected"),
     [
@@ -236,7 +225,6 @@ def test_silent_client_times_out(tls: ToyServer) -> None:
         assert read_to_eof(client) == b""
 
 
-@pytest.mark.slow
 def test_close_notify_closes_broker_connection(tls: ToyServer) -> None:
     """The client may keep its socket open until the broker responds."""
     codec = TlsCodec(client_context(), server_hostname="localhost")
@@ -251,7 +239,6 @@ def test_close_notify_closes_broker_connection(tls: ToyServer) -> None:
         read_to_eof(client)
 
 
-@pytest.mark.slow
 def test_client_disconnects_during_handshake(tls: ToyServer) -> None:
     for first in (b"", b"\x16\x03\x01"):
         client = socket.create_connection(("127.0.0.1", tls.port), timeout=TIMEOUT)
@@ -262,7 +249,6 @@ def test_client_disconnects_during_handshake(tls: ToyServer) -> None:
     tls.connect()
 
 
-@pytest.mark.slow
 def test_corrupt_record_closes_broker_connection(tls: ToyServer) -> None:
     transport = tls.connect()
     transport._socket.send(b"\x17\x03\x03\x00\x20" + bytes(32))
@@ -275,7 +261,6 @@ def test_corrupt_record_closes_broker_connection(tls: ToyServer) -> None:
         assert other.recv(TIMEOUT) == b"turn\n"
 
 
-@pytest.mark.slow
 def test_broker_receives_client_certificate() -> None:
     server, client = server_context(), client_context()
     authority().configure_trust(server)
@@ -292,7 +277,6 @@ def test_broker_receives_client_certificate() -> None:
     toy.stop()
 
 
-@pytest.mark.slow
 def test_missing_client_certificate() -> None:
     server = server_context()
     trustme.CA().configure_trust(server)
@@ -308,7 +292,6 @@ def test_missing_client_certificate() -> None:
     toy.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("password", [None, "wrong", "opens-it"])
 def test_encrypted_key_never_prompts(tmp_path: Path, password: str | None) -> None:
     issued = authority().issue_cert("localhost")

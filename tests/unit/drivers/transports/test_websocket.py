@@ -441,7 +441,6 @@ def test_non_websocket_server_is_detected(data: bytes, text: str, size: int) -> 
 # In TLS.
 
 
-@pytest.mark.slow
 def test_websocket_in_tls() -> None:
     server = combine_layers(TlsCodec(server_context(), server_side=True), ServerWebSocket())
     client = combine_layers(TlsCodec(client_context(), server_hostname="localhost"), ClientWebSocket("localhost", "/"))
@@ -506,7 +505,6 @@ def test_frames_after_close_are_ignored() -> None:
     assert b"".join(found) == bytes(range(10)) + b"last" and server.ended and not server.unread
 
 
-@pytest.mark.slow
 def test_frame_limit_applies_over_tls() -> None:
     server = combine_layers(TlsCodec(server_context(), server_side=True), ServerWebSocket())
     client = combine_layers(TlsCodec(client_context(), server_hostname="localhost"), ClientWebSocket("localhost", "/"))
