@@ -4,6 +4,7 @@ import zlib
 from collections import defaultdict
 
 import pytest
+from hypothesis import is_hypothesis_test
 
 # The beginnings of the essential tests' IDs. Any test with the mark `safety` is essential too.
 ESSENTIAL = (
@@ -54,8 +55,8 @@ def mark_tests(items):
 
 
 def is_essential(item):
-    # A property test searches at length, and the `safety` scenarios also run on real brokers and databases.
-    if any(map(item.get_closest_marker, ("extended", "hypothesis"))) or item.nodeid.startswith("tests/interop/"):
+    # The `safety` scenarios also run on real brokers and databases, and a property test searches at length.
+    if item.get_closest_marker("extended") or item.nodeid.startswith("tests/interop/") or is_hypothesis_test(item.obj):
         return False
     return item.nodeid.startswith(ESSENTIAL) or item.get_closest_marker("safety") is not None
 
