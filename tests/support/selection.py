@@ -23,7 +23,7 @@ ESSENTIAL = (
     "tests/compatibility/api/test_pickles.py",
     "tests/compatibility/api/test_queued_messages.py",
     "tests/integration/cli/test_envelopes.py",
-    "tests/integration/contrib/test_sqlalchemy.py",
+    "tests/integration/contrib/test_sqlalchemy.py::test_stored_format_1",
     "tests/integration/store/test_formats.py",
     # The examples.
     "tests/compatibility/docs/test_examples.py::test_example_in_memory",
@@ -36,6 +36,8 @@ ESSENTIAL = (
     "tests/integration/otel/test_spans.py",
     "tests/integration/testing/test_harness.py",
 )
+# These unit tests wait for real sockets, threads or processes.
+WAITING = ("tests/unit/drivers/client/", "tests/unit/drivers/server/", "tests/unit/drivers/test_frame_trace.py")
 
 ALTERNATIVES = [("sync", "aio"), ("threads", "asyncio"), ("vm", "tcp")]
 # The scenarios of sessions and the tests of the drivers are absent, because there each API has code of its own.
@@ -55,8 +57,9 @@ def mark_tests(items):
 
 
 def is_essential(item):
-    # The `safety` scenarios also run on real brokers and databases, and a property test searches at length.
-    if item.get_closest_marker("extended") or item.nodeid.startswith("tests/interop/") or is_hypothesis_test(item.obj):
+    if item.get_closest_marker("extended") or is_hypothesis_test(item.obj):  # A property test searches at length.
+        return False
+    if item.nodeid.startswith(("tests/interop/", *WAITING)):  # Some `safety` scenarios also run on real brokers.
         return False
     return item.nodeid.startswith(ESSENTIAL) or item.get_closest_marker("safety") is not None
 

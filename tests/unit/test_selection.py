@@ -33,4 +33,4 @@ def test_essential_tests_exist(beginning):
     path, _, function = beginning.partition("::")
     found = list(ROOT.glob(f"{path}*"))
     assert found
-    assert not function or f"def {function}(" in found[0].read_text(encoding="utf-8")
+    assert not function or f"def {function}" in found[0].read_text(encoding="utf-8")

@@ -66,9 +66,9 @@ def test_thread_that_finds_the_lock_taken_keeps_others_from_blocking_on_it(drive
 
 def test_is_free_leaves_the_lock_as_it_was():
     lock = threading.Lock()
-    assert is_free(lock)
+    assert is_free(lock, 0)
     assert lock.acquire(False)
-    assert not is_free(lock)
+    assert not is_free(lock, 0)
     assert lock.locked()
 
 
