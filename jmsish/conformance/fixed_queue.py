@@ -86,18 +86,15 @@ class _GuardedSession(jmsish.Session):
         producer._id_prefix = _ID_PREFIX + producer._id_prefix.removeprefix("ID:")
         return producer
 
-    def _attach_consumer(
+    def _new_consumer(
         self, destination: jmsish.Destination | str, selector: str | None, **settings: Any
     ) -> ClientConsumer:
         plain = new_consumer(self._core, destination, selector, **settings)
-        if plain.browsing or plain.destination != self._queue_guard.queue:
-            return super()._attach_consumer(destination, selector, **settings)
+        if plain.destination != self._queue_guard.queue:
+            return plain
         if self._core.mode is jmsish.AcknowledgeMode.NONE:
             raise UnsupportedFeatureError("needs a queue of its own, because the broker would delete any message on it")
-        core = _GuardedConsumer(plain, self._queue_guard)
-        with self._exclusive:
-            self._driver.run(self._request(self._core.add_consumer(core)))
-        return core
+        return _GuardedConsumer(plain, self._queue_guard)
 
 
 class _GuardedConsumer(ClientConsumer):

@@ -13,6 +13,7 @@ from jmsish.client.receive import receive
 from tests.support.protocol.racing_peer import RacingPeer
 
 SEEDS = int(os.environ.get("JMSISH_ORDER_SEEDS", "150"))
+SIZES = ((0,), (10,), (10, 10, 80_000), (10, 60_000, 70_000, 85_000, 100_000), (10, 10, 200_000))
 
 
 class Program:
@@ -28,9 +29,18 @@ class Program:
         self.peer = RacingPeer(**choose([{}, {"cancel_on_commit": "always"}]))
         self.session = self.peer.session(choose(self.modes))
         self.prefetch, self.rate = choose(self.prefetches), choose([0.1, 0.3, 0.6])
-        self.consumers = [self.peer.consumer(self.session, self.prefetch)]
+        self.mixes_prefetches = choose([False, True])
+        sizes, groups = choose(SIZES), choose([(None,), (None,), ("a", "b"), (None, "a")])
+        self.peer.choose_fields = lambda: {"size": choose(sizes), "group": choose(groups)}
+        self.consumers = []
+        self.add_consumer()
         self.done, self.held, self.failures, self.direct = 0, 0, Counter(), 0
         self.peer.race, self.peer.strands_early = self.race, seed % 3 > 0
+
+    def add_consumer(self):
+        prefetch = self.random.choice(self.prefetches) if self.mixes_prefetches else self.prefetch
+        self.peer.log.append(f"prefetch={prefetch}")
+        self.consumers.append(self.peer.open(self.session, prefetch))
 
     def race(self, moment):
         is_far_ahead = self.peer.sent > self.done + self.held + 8
@@ -49,8 +59,7 @@ class Program:
         expected = self.done + self.held + 1
         if self.peer.sent < expected:
             self.peer.send()
-        self.peer.core.now += 3600  # Every fetch from an idle consumer is due.
-        delivery = self.peer.run(receive(self.consumers[-1], None, wait=self.random.random() < 0.7))
+        delivery = self.peer.run(self.consumers[-1].draw(receive, None, wait=self.random.random() < 0.7))
         assert delivery is not None
         self.accept(delivery)
 
@@ -77,7 +86,7 @@ class Program:
     def reopen(self):
         if len(self.consumers) == 1:
             self.peer.run(self.consumers.pop().close())
-            self.consumers.append(self.peer.consumer(self.session, self.prefetch))
+            self.add_consumer()
 
     def switch(self):
         if len(self.consumers) == 2:
@@ -85,7 +94,7 @@ class Program:
         else:
             self.receive()
             self.commit()
-            self.consumers.append(self.peer.consumer(self.session, self.prefetch))
+            self.add_consumer()
 
     def run(self):
         for step in self.random.choices(list(self.steps), list(self.steps.values()), k=40):
@@ -99,14 +108,13 @@ class TurnsProgram(Program):
     steps = MappingProxyType(
         {"receive": 5, "send": 2, "commit": 2, "fail": 2, "open": 2, "close": 2, "turn": 3, "poll": 3, "catch_up": 3}
     )
-    modes = (*Program.modes, AcknowledgeMode.AUTO)
-    prefetches = (1, 2, 5, 1000, 1000)  # Without a prefetch, a session uses no spare link.
+    modes = (*Program.modes, AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
 
     def __init__(self, seed):
         super().__init__(seed)
         choose = self.random.choice
         self.most, self.lead, self.only_in_races = choose([2, 2, 3]), choose([0, 1, 3]), choose([False, True, True])
-        self.acknowledges_itself = self.session.mode is AcknowledgeMode.AUTO
+        self.acknowledges_itself = self.session.mode not in Program.modes
 
     def race(self, moment):
         if self.peer.sent > self.done + self.held + self.lead or (self.only_in_races and moment == "frame"):
@@ -122,7 +130,7 @@ class TurnsProgram(Program):
             self.done, self.held = self.done + 1, 0
 
     def poll(self):
-        if (delivery := self.peer.run(receive(self.consumers[-1], None, wait=False))) is not None:
+        if (delivery := self.peer.run(self.consumers[-1].draw(receive, None, wait=False))) is not None:
             self.accept(delivery)
 
     def catch_up(self):
@@ -138,15 +146,13 @@ class TurnsProgram(Program):
             super().fail()
 
     def open(self):
-        # Only a first message shows that the queue has no groups, which a spare link would move.
-        if len(self.consumers) < self.most and self.done + self.held:
-            self.consumers.append(self.peer.consumer(self.session, self.prefetch))
+        if len(self.consumers) < self.most:
+            self.add_consumer()
 
     def close(self):
-        if self.done + self.held:
-            self.peer.run(self.consumers.pop(self.random.randrange(len(self.consumers))).close())
-            if not self.consumers:
-                self.open()
+        self.peer.run(self.consumers.pop(self.random.randrange(len(self.consumers))).close())
+        if not self.consumers:
+            self.open()
 
     def turn(self):
         self.consumers.insert(0, self.consumers.pop())

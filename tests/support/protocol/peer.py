@@ -17,6 +17,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.producer import ClientProducer
 from jmsish.client.receive import receive
 from jmsish.client.session import ClientSession
+from jmsish.client.sharing import open_consumer
 from jmsish.client.vendors import VENDOR_TABLE
 from jmsish.codec.states import ACCEPTED, AmqpError, Declared, TransactionalState
 from jmsish.codec.termini import Coordinator
@@ -144,6 +145,10 @@ class Peer:
         consumer = ClientConsumer(session, source or Queue("q"), prefetch=prefetch)
         self.run(session.add_consumer(consumer))
         return consumer
+
+    def open(self, session: ClientSession, prefetch: int = 10, source: Destination | None = None, **settings: Any):
+        """Open a consumer as the APIs do, and return its handle. Unlike `consumer`, this can use an existing link."""
+        return self.run(open_consumer(ClientConsumer(session, source or Queue("q"), prefetch=prefetch, **settings)))
 
     def producer(self, session: ClientSession) -> ClientProducer:
         producer = ClientProducer(session, Queue("q"))

@@ -7,7 +7,7 @@ delivery, but only if its link has a message:
     detaches at once, and has unread messages          they stay on the link
     detaches at once, and has none                     the link fetches one
     stays attached, with messages that are tied to it  those stay on the link
-    stays attached, without such messages              a spare link fetches one; see `sweep`
+    stays attached, without such messages              a spare link fetches one; see `spare`
 
 A message is *tied* to a link if no other consumer could get it before the detach.
 """
@@ -19,7 +19,6 @@ from jmsish.client.operations import Procedure
 from jmsish.client.vendors.artemis.awaited import AwaitedMessages
 from jmsish.client.vendors.artemis.peek import peek_first
 from jmsish.client.vendors.artemis.stranding import fetch_until
-from jmsish.client.vendors.artemis.sweep import can_fetch_unasked, may_read_ahead
 from jmsish.codec import DecodeError
 from jmsish.codec.message import GROUP_ID, GROUP_SEQUENCE, peek_properties
 from jmsish.engine.delivery import Delivery
@@ -31,7 +30,7 @@ _END_OF_GROUP = 0xFFFFFFFF
 def list_tied(consumer: ClientConsumer) -> list[Delivery]:
     """Return the unread messages of a closing consumer that are tied to its link."""
     session, subscription = consumer.session, consumer.subscription
-    if not (session.connection.vendor.closes_without_release and may_read_ahead(consumer)):
+    if not (session.connection.vendor.closes_without_release and _may_read_ahead(consumer)):
         return []
     if subscription is not None and not subscription.shared:
         return list(consumer.buffer)
@@ -56,7 +55,7 @@ def can_fetch_for_detach(consumer: ClientConsumer) -> bool:
     if not session.closed and any(each is not consumer for each in readers):
         return False
     # Only a transacted session can read a special queue safely, so any other need not spare one.
-    return can_fetch_unasked(consumer) if session.transaction is None else may_read_ahead(consumer)
+    return _can_fetch_unasked(consumer) if session.transaction is None else _may_read_ahead(consumer)
 
 
 def fetch_for_detach(consumer: ClientConsumer, returned: AwaitedMessages, deadline: float | None) -> Procedure[None]:
@@ -72,3 +71,22 @@ def fetch_for_detach(consumer: ClientConsumer, returned: AwaitedMessages, deadli
         consumer.drain.announce_requeue()
         consumer.drain.expect_message()
         yield from fetch_until(consumer, lambda: bool(consumer.buffer), 1, lambda: deadline)
+
+
+def _may_read_ahead(consumer: ClientConsumer) -> bool:
+    """Return whether a consumer may fetch messages that nobody has asked for, from a queue that outlives it.
+
+    A program without prefetch may be reading a queue that deletes or copies what a detach returns.
+    """
+    return consumer.prefetch > 0 and _can_fetch_unasked(consumer)
+
+
+def _can_fetch_unasked(consumer: ClientConsumer) -> bool:
+    """Return the same as `_may_read_ahead`, whatever the prefetch."""
+    link = consumer.link
+    if link is None or not link.attached or consumer.link_replaced:
+        return False
+    if link.stream_threshold:  # A streamed body could outlast the call.
+        return False
+    # A holder, such as a worker, decides for itself what it reads ahead.
+    return consumer.holder is None and not consumer.browsing and consumer.source_key is not consumer

@@ -33,7 +33,7 @@ def peek_first(consumer: ClientConsumer, deadlines: Deadlines) -> Procedure[list
         if (link := spare.link) is None:
             return None
         spare.drain.announce_requeue()  # This discards a body that would be streamed.
-        yield from spare.fetch(deadlines(), credit=1)
+        yield from spare.fetch_one(deadlines())
         return [each.payload for each in spare.buffer] if spare.link is link else None
     except JMSError as error:
         if isinstance(error, JMSSecurityError) and spare.browsing:

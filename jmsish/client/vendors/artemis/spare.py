@@ -2,9 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Hashable
+
 from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Interrupted, Procedure
+from jmsish.codec import DecodeError
+from jmsish.codec.message import GROUP_ID, peek_properties
 from jmsish.errors import JMSError
+
+_LOWEST_PRIORITY = 1 - 2**31
+_MAX_SOURCES = 100
+"""This only bounds the memory."""
 
 
 class SpareLink(ClientConsumer):
@@ -20,14 +28,8 @@ class SpareLink(ClientConsumer):
             subscription=model.subscription,
         )
 
-    def fetch(self, deadline: float | None, credit: int = 0) -> Procedure[None]:
-        """Drain the link, with at least this much credit."""
-        yield from self.drain.wait(self.drain.start(self.link, credit=credit), deadline)
-
-    def return_all(self, deadline: float | None) -> Procedure[None]:
-        """Detach, and wait until the queue has the messages again."""
-        self.abandon()
-        yield from wait_for_requeue(self, deadline)
+    def fetch_one(self, deadline: float | None) -> Procedure[None]:
+        yield from self.drain.wait(self.drain.start(self.link, credit=1), deadline)
 
     def detach(self, *, is_awaited: bool = True) -> None:
         super().detach()  # Artemis would never answer a detach that arrived together with the attach.
@@ -37,6 +39,59 @@ class SpareLink(ClientConsumer):
 
     def on_interrupted(self, interruption: Interrupted) -> None:
         self.fail(interruption)
+
+
+class SpareLinks:
+    """Knows the queues of one session on which a spare consumer would do harm.
+
+    To a queue, that is a new consumer, for which ``group-rebalance`` reassigns the groups.
+    """
+
+    def __init__(self) -> None:
+        self._reasons: dict[Hashable, str] = {}
+
+    def on_delivered(self, consumer: ClientConsumer, message: bytes) -> None:
+        """Learn from a message that the application gets, or from its excerpt."""
+        if not self.has_met_group(consumer) and _may_have_group(message):
+            self._forbid(consumer, "group")
+
+    def has_met_group(self, consumer: ClientConsumer) -> bool:
+        return self._reasons.get(consumer.source_key) == "group"
+
+    def _forbid(self, consumer: ClientConsumer, reason: str) -> None:
+        self._reasons[consumer.source_key] = reason
+        if len(self._reasons) > _MAX_SOURCES:
+            del self._reasons[next(iter(self._reasons))]
+
+    def end_direct_delivery(self, consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
+        """Fetch a message and detach, in place of a consumer whose link stays attached and would withhold it."""
+        session, subscription = consumer.session, consumer.subscription
+        if consumer.source_key in self._reasons or (subscription is not None and not subscription.shared):
+            return
+        # A router could take the link to another broker.
+        if not (consumer.prefetch and session.is_active and session.connection.is_direct):
+            return
+        spare = SpareLink(consumer, _LOWEST_PRIORITY)
+        try:
+            spare.request_link()
+            yield spare.attached, deadline
+            if spare.link is not None:
+                yield from spare.fetch_one(deadline)
+                spare.abandon()
+                yield from wait_for_requeue(spare, deadline)
+        except JMSError as error:
+            if spare.failure is None or error.scope != "link":
+                raise
+            self._forbid(consumer, "refusal")  # The queue may be at its ``max-consumers``.
+        finally:
+            spare.abandon()
+
+
+def _may_have_group(message: bytes) -> bool:
+    try:
+        return peek_properties(message, GROUP_ID)[0] is not None
+    except DecodeError:
+        return True
 
 
 def wait_for_requeue(consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:
