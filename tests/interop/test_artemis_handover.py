@@ -1,15 +1,16 @@
-"""On Artemis, the next consumer or session gets what the last one has left in order, and spare links do no harm."""
+"""On Artemis, the next consumer or session gets what the last one has left in order, whatever its size."""
 
 import random
 import socket
 import time
 import uuid
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 
 import jmsish
 from jmsish import AcknowledgeMode, DeliveryMode
+from tests.generated.accounting.changing_consumers import forward_through_changing_consumers
 from tests.interop.support import TIMEOUT, on_brokers, wait_until
 from tests.interop.test_live_order import ROUNDS
 from tests.support.relay import UP, Relay
@@ -152,7 +153,7 @@ def gate(server):
 
 @pytest.fixture
 def siblings(gate, connection, queue):
-    """Return two consumers of one session behind the gate, whose next empty poll ends with a sweep."""
+    """Return two consumers of one session behind the gate, which share their link."""
     with jmsish.connect(f"failover:({gate.url})") as gated:
         session = gated.create_session()
         first, second = session.create_consumer(queue), session.create_consumer(queue)
@@ -162,12 +163,12 @@ def siblings(gate, connection, queue):
         yield first, second
 
 
-each_write = pytest.mark.parametrize("write", range(1, 5))
+each_write = pytest.mark.parametrize("write", range(1, 3))
 
 
 @each_write
 @pytest.mark.parametrize(("count", "size"), [(100, 0), (4, 300_000)], ids=["burst", "large"])
-def test_messages_that_arrive_during_a_sweep_keep_their_order(gate, siblings, connection, queue, write, count, size):
+def test_messages_that_arrive_during_a_poll_keep_their_order(gate, siblings, connection, queue, write, count, size):
     first, second = siblings
     bodies = [f"{number} {'x' * size}" for number in range(count)]
     received = gate.poll(first, write, lambda: send(connection, queue, bodies))
@@ -176,9 +177,7 @@ def test_messages_that_arrive_during_a_sweep_keep_their_order(gate, siblings, co
 
 
 @each_write
-def test_poll_that_loses_its_connection_in_a_sweep_still_gets_a_waiting_message(
-    gate, siblings, connection, queue, write
-):
+def test_poll_that_loses_its_connection_still_gets_a_waiting_message(gate, siblings, connection, queue, write):
     first, _ = siblings
 
     def cut_and_send():
@@ -188,19 +187,33 @@ def test_poll_that_loses_its_connection_in_a_sweep_still_gets_a_waiting_message(
     assert (gate.poll(first, write, cut_and_send) or [first.receive(TIMEOUT).body]) == ["waiting"]
 
 
-@each_write
-def test_sweep_takes_nothing_from_a_consumer_with_a_higher_priority(gate, siblings, connection, queue, write):
-    preferred = connection.create_session().create_consumer(queue, priority=10)
-    assert preferred.receive_no_wait() is None
-    connection.create_session().close()  # The broker then has the consumer's next credit.
-    received = []
+@pytest.mark.parametrize("has_groups", [False, True], ids=["plain", "grouped"])
+def test_changing_consumers_forward_each_message_once_and_in_order(server, has_groups):
+    for seed in range(min(ROUNDS // 10, 50)):
+        source, target = server.create_queue(), server.create_queue()
+        forward_through_changing_consumers(server.url, source, target, seed, has_groups=has_groups)
 
-    def send_and_receive():
-        send(connection, queue, ["order"])
-        received.append(preferred.receive(TIMEOUT).body)
 
-    assert gate.poll(siblings[0], write, send_and_receive) == []
-    assert received == ["order"]
+@pytest.mark.parametrize("size", [60_000, 80_000, 100_000, 200_000])
+@pytest.mark.parametrize("successor", ["equal", "grouped", "selector", "session"])
+def test_large_backlog_keeps_its_order_through_closes_before_the_commit(server, connection, successor, size):
+    chance = random.Random(size)
+    for _ in range(min(ROUNDS // 15, 30)):
+        queue, received = server.create_queue(), []
+        bodies = [str(number).ljust(size if number % 3 == 2 else 1) for number in range(24)]
+        send(connection, queue, bodies, properties=GROUP if successor == "grouped" else {})
+        with ExitStack() as stack:
+            sessions = []
+            while len(received) < len(bodies):
+                if successor == "session" or not sessions:
+                    sessions.append(stack.enter_context(connection.create_session(transacted=True)))
+                selector = f"JMSPriority < {10 + len(received)}" if successor == "selector" else None
+                with sessions[-1].create_consumer(queue, selector, prefetch=chance.choice([5, 1000])) as consumer:
+                    count = min(chance.randint(1, 6), len(bodies) - len(received))
+                    received += [int(consumer.receive(TIMEOUT).body) for _ in range(count)]
+            for session in sessions:
+                session.commit()
+        assert received == list(range(len(bodies)))
 
 
 def declare(server, **arguments):
@@ -238,15 +251,15 @@ def test_message_that_ends_its_group_is_free_before_the_commit(connection, queue
     assert connection.create_session().create_consumer(queue).receive(TIMEOUT).body == "b"
 
 
-def test_no_spare_counts_toward_the_consumers_before_dispatch(server, connection):
-    queue, session = declare(server, consumers_before_dispatch=3), connection.create_session()
+def test_equal_consumers_count_as_one_toward_the_consumers_before_dispatch(server, connection):
+    queue, session = declare(server, consumers_before_dispatch=2), connection.create_session()
     consumers = [session.create_consumer(queue) for _ in range(2)]
     send(connection, queue, "a")
     assert [each.receive_no_wait() for each in consumers * 2] == [None] * 4
 
 
-def test_two_consumers_work_at_the_queues_limit_on_consumers(server, connection):
-    queue, session = declare(server, max_consumers=2), connection.create_session()
+def test_equal_consumers_count_as_one_toward_the_queues_limit(server, connection):
+    queue, session = declare(server, max_consumers=1), connection.create_session()
     first, second = session.create_consumer(queue), session.create_consumer(queue)
     for body in "ab":
         send(connection, queue, body)

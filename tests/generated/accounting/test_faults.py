@@ -3,6 +3,7 @@
 import pytest
 
 import jmsish
+from tests.generated.accounting.changing_consumers import forward_through_changing_consumers
 from tests.generated.accounting.features import FEATURES
 from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.liveness import FAULTS, Liveness
@@ -33,6 +34,12 @@ def test_restarts_beside_a_full_output_keep_each_groups_order(app, broker, batch
     flow = {"batch_size": batch_size, "concurrency": concurrency}
     with Incident(broker.listen().url, QUEUES, app, flow, {}, is_real=False) as incident:
         incident.full_output()
+
+
+@pytest.mark.parametrize("profile", ["artemis"])
+@pytest.mark.parametrize("has_groups", [False, True])
+def test_changing_consumers_forward_each_message_once_and_in_order(broker, has_groups):
+    forward_through_changing_consumers(broker.listen().url, "in", "out", seed=1, has_groups=has_groups)
 
 
 @pytest.mark.parametrize("profile", [None])
