@@ -234,6 +234,11 @@ def _can_reopen(consumer: ClientConsumer) -> bool:
     link = consumer.link
     if link is None or not (consumer.closed and consumer.handles):
         return False
+    # The next receive would acknowledge a body that was not read to its end. The detach that frees the name repeats it.
+    body, subscription = consumer.session.streamed_body, consumer.subscription
+    has_unread_body = body is not None and body.acknowledge_at_end and body.delivery.link is link
+    if has_unread_body and subscription is not None and not subscription.shared:
+        return False
     is_close_running = consumer in consumer.session.consumers
     return link.attached and link.remote_attached and not is_close_running
 
