@@ -10,7 +10,7 @@ from jmsish.client.receive import receive as receive_message
 from jmsish.client.subscriptions import Subscription
 from jmsish.codec.states import AmqpError
 from tests.protocol.client.test_artemis_order import AUTO, CLIENT, describe, list_releases
-from tests.support.protocol.peer import Peer
+from tests.support.protocol.peer import SESSION_CALLS, Peer
 from tests.support.protocol.racing_peer import RacingPeer
 
 TRANSACTED = AcknowledgeMode.TRANSACTED
@@ -265,6 +265,22 @@ def test_subscription_reopens_before_its_message_is_finished(profile, mode):
     peer.run(commit(session)) if mode is TRANSACTED else session.deliveries.acknowledge(None)
     peer.pump()
     assert "detach" not in peer.take_log()
+
+
+@pytest.mark.parametrize("ending", ["commit", "rollback", "close", "successor"])
+def test_closed_consumer_on_classic_releases_its_unread_messages_only_if_no_successor_comes(ending):
+    peer = Peer(profile="activemq")
+    session = peer.session()
+    peer.enqueue(3)
+    first = peer.open(session)
+    peer.receive(first.consumer, 1)
+    peer.run(first.close())
+    assert list_releases(peer) == []
+    if ending == "successor":
+        assert len(peer.receive(peer.open(session).consumer, 2)) == 2
+    else:
+        peer.run(SESSION_CALLS[ending](session))
+    assert list_releases(peer) == ([] if ending == "successor" else ["released 1-2"])
 
 
 def test_shared_subscription_is_not_reopened_beside_a_consumer_with_another_selector():
