@@ -95,7 +95,7 @@ class PrefetchScenarios:
         env, first = await consumer_with_full_buffer(api, cancel_on_commit="never")
         await expect(first, "m1")
         await env.session.commit()
-        second = await env.consumer()
+        second = await env.consumer(selector="JMSPriority > 0")  # On Artemis, an equal one would share the buffer.
         await expect(second, "none")
         await expect(first, "m2 m3 none")
         await env.session.commit()
