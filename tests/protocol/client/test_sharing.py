@@ -80,6 +80,16 @@ def test_failed_messages_of_a_closed_consumer_come_first_for_the_other(mode):
     assert poll(peer, *[second] * 4) == "1* 2* 3 4"
 
 
+@pytest.mark.parametrize("prefetch", [0, 1])
+def test_rolled_back_message_precedes_the_large_ones_that_another_consumers_credit_has_stranded(prefetch):
+    peer, session, _ = start(prefetch=30, prefetch_bytes=None)
+    second = peer.open(session, prefetch)
+    peer.strands_again = True
+    peer.queue += peer.create(14, size=80_000)
+    peer.run(rollback(session))
+    assert poll(peer, *[second] * 15).split() == ["1*", *map(str, range(2, 16))]
+
+
 @pytest.mark.parametrize("settings", [{"selector": "a = 1"}, {"priority": 1}, {"source": Topic("q")}], ids=str)
 def test_unequal_consumer_gets_its_own_link(settings):
     peer, session, first = start()
@@ -223,6 +233,19 @@ def test_successor_adopts_the_link_of_an_interrupted_close(waits):
     second = peer.open(session)
     assert second.consumer is first.consumer
     assert poll(peer, *[second] * 4) == "2 3 4 5"
+
+
+@pytest.mark.parametrize("prefetch", [0, 10])
+@pytest.mark.parametrize("size", [0, 80_000])
+@pytest.mark.parametrize(("unread", "stranded"), [(3, 2), (9, 3), (9, 9), (3, 12)])
+def test_successor_finds_the_messages_that_the_fetch_of_a_proof_has_stranded(unread, stranded, size, prefetch):
+    peer, session, first = start(prefetch=20, prefetch_bytes=None)
+    peer.strands_again, peer.choose_fields = True, lambda: {"size": size}
+    peer.send(unread)
+    peer.script(drain=[stranded])
+    peer.run(first.close())
+    expected = [str(each) for each in range(2, peer.sent + 1)]
+    assert poll(peer, *[peer.open(session, prefetch)] * len(expected)).split() == expected
 
 
 def test_successor_keeps_the_unread_messages_of_a_group():
