@@ -5,7 +5,8 @@ Equal consumers have one link, so this concerns only siblings with another selec
 A fetch from an idle link can take a new message instead, whose release a redelivery delay would follow, or whose group
 Artemis would tie to that link. So a timer fetches, in the background, and only if all of this holds:
 
-    a sibling that selects all that the idle link does is waiting for a message, or has polled in vain
+    a sibling is waiting for a message, or has polled in vain
+    it selects all that the idle link does, unless that link's consumer has closed
     for half a second, the session has received nothing from the queue, and has not read the idle link
     a browser finds the queue empty
     the session has met no message group on the queue
@@ -106,8 +107,8 @@ class Rescue:
 
 
 def _list_readers(idle: ClientConsumer) -> list[ClientConsumer]:
-    """Return the siblings that select every message of an idle link."""
-    return [each for each in idle.session.siblings.of(idle) if each.selector in (None, idle.selector)]
+    """Return the siblings that select every message of an idle link, or all if nobody will read that link again."""
+    return [each for each in idle.session.siblings.of(idle) if idle.closed or each.selector in (None, idle.selector)]
 
 
 def _read_arrivals(idle: ClientConsumer) -> object:
