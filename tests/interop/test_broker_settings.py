@@ -271,11 +271,11 @@ def test_browser_reports_a_raised_limit_of_classic(server, connection, caplog, l
 def test_browser_on_classic_finds_each_match_of_a_long_queue_once_and_in_order(server, queue, connection, mode, caplog):
     session = connection.create_session(transacted=True)
     producer = session.create_producer(queue)
-    for number in range(1000):
+    for number in range(1001):  # A round number would be taken for a raised limit.
         producer.send(str(number), properties={"n": number}, delivery_mode=mode)
     session.commit()
     found = [each.body for each in session.create_browser(queue, "n = 3 OR n = 390 OR n >= 990")]
-    assert found == ["3", "390", *map(str, range(990, 1000))]
+    assert found == ["3", "390", *map(str, range(990, 1001))]
     # Only a queue with a policyEntry has the limit.
     assert ("maxBrowsePageSize" in caplog.text) == server.is_recommended
 
