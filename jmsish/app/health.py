@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from jmsish._api.dead_letters import error_type
 from jmsish.app.job import Job
-from jmsish.app.policy import error_type
 from jmsish.app.routing import Listener
 from jmsish.destination import Destination
 

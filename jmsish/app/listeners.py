@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Literal
 
 from jmsish._api.arguments import Duration, check_selector, to_destination, to_positive_seconds, to_seconds
-from jmsish.app.dead_letters import default_dead_letter_queue
+from jmsish._api.dead_letters import default_dead_letter_queue
 from jmsish.app.handlers import Handler
 from jmsish.app.middleware import Middleware, check_middleware
 from jmsish.app.policy import DEFAULT_MAX_DELIVERIES, RetryPolicy

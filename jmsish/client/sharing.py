@@ -39,6 +39,8 @@ class ConsumerHandle:
     def __init__(self, consumer: ClientConsumer, prefetch: int) -> None:
         self.consumer = consumer
         self.prefetch = prefetch
+        self.batch_prefetch = prefetch
+        """What `prefetch` becomes at the first batch: 0, unless the application has chosen a value."""
         self.include_unreadable = False
         self.listener: Callable[..., Any] | None = None
         """The message listener, which only the API calls."""
@@ -70,6 +72,14 @@ class ConsumerHandle:
         consumer.include_unreadable = self.include_unreadable
         if consumer.prefetch != self.prefetch:
             consumer.set_prefetch(self.prefetch)
+
+    def adopt_batch_prefetch(self) -> bool:
+        """Apply `batch_prefetch` to the link that this handle uses, and return whether that is a change."""
+        if self.prefetch == self.batch_prefetch:
+            return False
+        self.prefetch = self.batch_prefetch
+        self._take_turn()
+        return True
 
     def set_include_unreadable(self, include: bool) -> None:
         self.include_unreadable = include

@@ -18,3 +18,12 @@ def copy_as_received(message: Message) -> Message:
     if source.has_application_properties:  # a worker restores the topic that a copy records there
         clone._destination = message._destination
     return clone
+
+
+def decode_again(message: Message) -> Message:
+    """Return a message as it arrived, whatever a send or the application has since done to it."""
+    if message._source is None:  # It could not be decoded, and its body is its raw encoding.
+        return message
+    clone = message_from(message._source, message._default_destination, message._prefixes)
+    clone.validate_property_names = message.validate_property_names
+    return clone

@@ -9,6 +9,7 @@ import logging
 import re
 from contextlib import suppress
 
+from jmsish._api.dead_letters import name_on_broker
 from jmsish.aio.worker.client import Client, read_link_name
 from jmsish.app.routing import Listener, Source
 from jmsish.client.subscriptions import Subscription
@@ -29,11 +30,11 @@ class BacklogAtRisk(IllegalStateError):
 
 
 def name_subscription(client: Client, source: Source) -> str | None:
-    """Return a subscription's name on the broker. A link's name may hold an enum member's name instead of its value."""
-    if not source.subscription or client.declares:
+    """Return a subscription's name on the broker, if the source has one."""
+    if not source.subscription:
         return source.subscription
     subscription = Subscription(source.subscription, durable=source.durable, shared=source.shared)
-    return client.core.subscriptions.link_name(subscription, 1).partition("|")[0]
+    return name_on_broker(client.core, subscription)
 
 
 async def protect_backlog(client: Client, source: Source) -> str | None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import jmsish
 from jmsish._api.arguments import AbsoluteExpiry
-from jmsish.app.bookkeeping import ORIGINAL_TIMESTAMP, RETRY_PREFIX, is_retry
+from jmsish._api.bookkeeping import ORIGINAL_TIMESTAMP, RETRY_PREFIX, is_retry
 from jmsish.app.dead_letters import Retry
 from jmsish.app.signals import StopSignals
 from jmsish.cli.dead_letters import copy_with_record, has_expired, read_first_send_time

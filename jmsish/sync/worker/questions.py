@@ -1,5 +1,5 @@
 # Generated from jmsish/aio/worker/questions.py by python -m tests.support.generate_sync. Do not edit.
-"""Puts the questions of ``jmsish.app.routes`` to Artemis, for all listeners of a worker.
+"""Puts the questions of ``jmsish._api.routes`` to Artemis, for all listeners of a worker.
 
 Each question takes a further connection. The questions go one at a time, because a user's limit on sessions may leave
 room for only one, and a question that is refused protects no message.
@@ -17,9 +17,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from jmsish._api.routes import Route
 from jmsish._util.time import monotonic
-from jmsish.app.routes import Route
-from jmsish.app.settings import ConnectionSettings
 from jmsish.client.vendors.artemis.routes import UNKNOWN, Verdict
 from jmsish.errors import JMSError, OperationTimeoutError
 from jmsish.message import Message
@@ -35,8 +34,7 @@ _STOP_SECONDS = 1.0  # a stop ends any wait that has lasted this long
 class RouteQuestions:
     """The line in which the units wait to ask."""
 
-    def __init__(self, settings: ConnectionSettings, stopping: Event) -> None:
-        self._settings = settings
+    def __init__(self, stopping: Event) -> None:
         self._stopping = stopping
         self._lock = Lock()
         self._timed_out_at = -math.inf
@@ -70,7 +68,7 @@ class RouteQuestions:
             timeout = min(timeout, _BRIEF_SECONDS)
         verdict = UNKNOWN
         with suppress(JMSError):
-            with client.connect_apart(self._settings) as connection:
+            with client.connect_apart() as connection:
                 verdict = run_with_wait(connection, route.ask, partial(self._wait, connection, timeout))
         return verdict
 

@@ -10,6 +10,7 @@ import logging
 import re
 from contextlib import suppress
 
+from jmsish._api.dead_letters import name_on_broker
 from jmsish.app.routing import Listener, Source
 from jmsish.client.subscriptions import Subscription
 from jmsish.client.vendors.subscription_lookup import StoredSubscription, look_up_subscription
@@ -30,11 +31,11 @@ class BacklogAtRisk(IllegalStateError):
 
 
 def name_subscription(client: Client, source: Source) -> str | None:
-    """Return a subscription's name on the broker. A link's name may hold an enum member's name instead of its value."""
-    if not source.subscription or client.declares:
+    """Return a subscription's name on the broker, if the source has one."""
+    if not source.subscription:
         return source.subscription
     subscription = Subscription(source.subscription, durable=source.durable, shared=source.shared)
-    return client.core.subscriptions.link_name(subscription, 1).partition("|")[0]
+    return name_on_broker(client.core, subscription)
 
 
 def protect_backlog(client: Client, source: Source) -> str | None:

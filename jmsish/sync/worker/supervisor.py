@@ -55,7 +55,7 @@ class UnitSupervisor:
         self.timeout = settings.timeout
         self.isolation = Isolation(settings.timeout)
         self.preparation_lock = Lock()
-        self.questions = RouteQuestions(settings, self.stopping)
+        self.questions = RouteQuestions(self.stopping)
         self.units: list[Unit] = []
         self._tasks: list[Task] = []
         self._have_started = Event()

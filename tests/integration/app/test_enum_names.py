@@ -3,7 +3,7 @@
 import pytest
 
 import jmsish
-from jmsish.app.bookkeeping import ORIGINAL_DESTINATION, is_replayed
+from jmsish._api.bookkeeping import ORIGINAL_DESTINATION, is_replayed
 from jmsish.contrib.inbox import inbox_key
 from tests.support.app import TIMEOUT, run_until
 from tests.support.scenarios.enum_scenarios import EnumScenarios, create_member

@@ -3,7 +3,8 @@
 import pytest
 
 import jmsish
-from jmsish.app.policy import Decision, Detail
+from jmsish._api.dead_letters import Detail
+from jmsish.app.policy import Decision
 from jmsish.testing import Harness
 from tests.support.app import take_bodies, wait_for
 

@@ -5,7 +5,7 @@ import pickle
 import pytest
 
 import jmsish
-from jmsish.app.bookkeeping import ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID, ORIGINAL_TOPIC
+from jmsish._api.bookkeeping import ORIGINAL_DESTINATION, ORIGINAL_MESSAGE_ID, ORIGINAL_TOPIC
 from tests.support.app import run_until, take, take_bodies, wait_for
 
 WAYS = {

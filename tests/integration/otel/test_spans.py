@@ -317,3 +317,15 @@ async def test_service_bus_has_another_name_in_the_newer_attribute(api: Api, rec
     attributes = recorder.span("send orders").attributes or {}
     assert attributes["messaging.system"] == "servicebus"
     assert attributes["messaging.system.name"] == "azure.servicebus"
+
+
+async def test_each_message_of_a_batch_and_its_dead_letter_have_a_span(api: Api, recorder: Recorder) -> None:
+    session = await (await connect_instrumented(api, recorder)).create_session()
+    producer = await session.create_producer(ORDERS)
+    for body in "ab":
+        await producer.send(body)
+    consumer = await session.create_consumer(ORDERS)
+    batch = await consumer.receive_many(2, linger=30)
+    await consumer.dead_letter(batch[0], "bad")
+    assert len(recorder.spans("receive orders")) == 2
+    assert len(recorder.spans("send orders.dead")) == 1

@@ -587,3 +587,54 @@ def test_mock_in_the_place_of_receive_stays_a_mock():
         with mock.patch.object(jmsish.MessageConsumer, "receive"):
             consumer.receive(1)
             consumer.receive.assert_called_once_with(1)
+
+
+def run_session(url, work):
+    """Run `work(session, ready, stopping)` in a thread, with a transacted session."""
+
+    def run(ready, stopping):
+        with jmsish.connect(url) as connection:
+            work(connection.create_session(transacted=True), ready, stopping)
+
+    return in_thread(run)
+
+
+def gather_by_hand(consumer):
+    batch = []
+    while len(batch) < 50 and (message := consumer.receive(0.05)):
+        batch.append(message)
+    return batch
+
+
+@pytest.mark.parametrize("gather", [lambda consumer: consumer.receive_many(50, 0.01, linger=0.1), gather_by_hand])
+def test_wait_includes_a_timed_batch(gather):
+    def forward(session, ready, stopping):
+        orders, invoices = session.create_consumer("orders"), session.create_producer("invoices")
+        ready.set()
+        while not stopping.is_set():
+            with session.transaction():
+                for message in gather(orders):
+                    invoices.send(message.body)
+
+    with Harness() as harness, run_session(harness.url, forward):
+        harness.send("orders", "a")
+        harness.wait_until_idle()
+        assert [message.body for message in harness.sent("invoices")] == ["a"]
+
+
+def test_wait_ends_although_the_selectors_of_alternating_consumers_leave_a_message():
+    def alternate(session, ready, stopping):
+        consumers = [session.create_consumer("orders", f"size = {size}", prefetch=0) for size in (1, 2)]
+        ready.set()
+        while not stopping.is_set():
+            for consumer in consumers:
+                with session.transaction():
+                    if message := consumer.receive(0.01):
+                        calls.append(message.body)
+
+    calls = []
+    with Harness() as harness, run_session(harness.url, alternate):
+        harness.send("orders", "left", properties={"size": 3})
+        harness.send("orders", "taken", properties={"size": 2})
+        harness.wait_until_idle()
+        assert calls == ["taken"]

@@ -17,6 +17,7 @@ TIMEOUT = 30.0
 
 AWAITABLE_METHODS = frozenset(
     "connect create_context send read readinto receive receive_no_wait receive_body receive_body_no_wait"
+    " receive_many dead_letter"
     " commit rollback recover acknowledge start stop close delete create_session create_connection"
     " create_producer create_consumer create_durable_consumer create_shared_consumer"
     " create_shared_durable_consumer create_browser create_temporary_queue create_temporary_topic unsubscribe".split()
@@ -39,6 +40,8 @@ def inline[T](coroutine: Coroutine[Any, Any, T]) -> T:
 
 
 def wrap(value: Any) -> Any:
+    if type(value) is list and value and hasattr(type(value[0]), "acknowledge"):
+        return list(map(Blocking, value))
     if isinstance(value, type) or not any(hasattr(type(value), name) for name in RESOURCE_METHODS):
         return value
     return Blocking(value)

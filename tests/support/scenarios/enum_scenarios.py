@@ -5,7 +5,7 @@ from enum import Enum
 import pytest
 
 import jmsish
-from jmsish.app.bookkeeping import ORIGINAL_DESTINATION, is_replayed
+from jmsish._api.bookkeeping import ORIGINAL_DESTINATION, is_replayed
 from jmsish.cli.main import main
 from tests.support.app import wait_for
 from tests.support.cli.subscriptions import unique

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 import jmsish
-from jmsish.app.dead_letters import default_dead_letter_queue, narrow_composite
+from jmsish._api.dead_letters import default_dead_letter_queue
+from jmsish.app.dead_letters import narrow_composite
 from jmsish.app.policy import (
     Action,
     Cause,

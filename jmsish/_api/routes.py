@@ -1,7 +1,7 @@
-"""When a worker asks Artemis whether it would deliver a delayed copy or a dead letter, and what follows. No I/O.
+"""When to ask Artemis whether it would deliver a delayed copy or a dead letter, and what follows. No I/O.
 
 ``jmsish.client.vendors.artemis.routes`` answers the question. A copy that would be discarded is not sent, so its
-message is held, or pauses. Without evidence either way, the copy is sent, with one warning.
+message stays. Without evidence either way, the copy is sent, with one warning.
 """
 
 from __future__ import annotations
@@ -17,14 +17,15 @@ from jmsish.errors import InvalidDestinationError
 from jmsish.message import Message
 from jmsish.message.headers import read_destination
 
-_log = logging.getLogger("jmsish.app")
-
 _NOT_PLAIN = ("::", "#", "*")
 """A qualified name includes the address, and a wildcard is the address of the queue that Artemis creates for it."""
 
 
 class Route(ABC):
     """What is known about the sends to one queue."""
+
+    _asker = "the worker"
+    _log = logging.getLogger("jmsish.app")
 
     def __init__(self, queue: Destination) -> None:
         self._queue = queue
@@ -60,9 +61,9 @@ class Route(ABC):
             self._should_warn = False
             text = (
                 "cannot tell whether Artemis delivers the %s for %s, and it discards what it cannot route: %s, set "
-                "send-to-dla-on-no-route on the broker, or grant 'manage' so that the worker can ask"
+                "send-to-dla-on-no-route on the broker, or grant 'manage' so that %s can ask"
             )
-            _log.warning(text, copies, self._queue, cure)
+            self._log.warning(text, copies, self._queue, cure, self._asker)
 
 
 class RetryRoute(Route):
@@ -106,6 +107,8 @@ class RetryRoute(Route):
 class DeadLetterRoute(Route):
     """The way to a listener's dead-letter queue. While a message pauses, each try asks whether the way is mended."""
 
+    _parameter = "dead_letter"
+
     def __init__(self, queue: Destination, is_default: bool) -> None:
         super().__init__(queue)
         # A worker needs no 'manage', so one that leaves the name to us must not be warned.
@@ -120,11 +123,19 @@ class DeadLetterRoute(Route):
     def check(self, message: Message) -> None:
         is_known, reason, alternative = self._verdict
         if reason is not None and alternative is not None and not alternative.is_topic:
-            raise self._refuse(reason, f"pass dead_letter={alternative.name!r}")
+            raise self._refuse(reason, f"pass {self._parameter}={alternative.name!r}")
         if reason is not None:
-            raise self._refuse(reason, "pass an ordinary queue as dead_letter")
+            raise self._refuse(reason, f"pass an ordinary queue as {self._parameter}")
         if not is_known:
             self._warn_once("dead letters", "make sure that this is an anycast queue on the address that you name")
+
+
+class ConsumerRoute(DeadLetterRoute):
+    """The way to the queue of ``MessageConsumer.dead_letter``."""
+
+    _asker = "the client"
+    _log = logging.getLogger("jmsish.client")
+    _parameter = "destination"
 
 
 def _read_address(message: Message) -> str | None:

@@ -1,4 +1,4 @@
-"""The properties that a worker records on dead letters and delayed copies.
+"""The properties that are recorded on dead letters, and on a worker's delayed copies.
 
 They describe one message at one source. A new message that inherited them would be taken for the original: the inbox
 would skip it as a repeat, and it would start with the original's attempts and expiry.

@@ -1,0 +1,51 @@
+"""The frames of a batch, and what a lost transaction does to a receive."""
+
+from tests.support.client.script import play, scripts
+
+
+@scripts("""
+A batch without prefetch asks for one message, and then for the rest in one drain
+    TRANSACTED; open prefetch=0; enqueue 4; batch 3 -> [m1 m2 m3] => credit 1, drain, accepted in a transaction 0-2
+
+A redelivered message comes alone, and no other is requested
+    CLIENT; open prefetch=0; enqueue delivery_count=1; enqueue 2; batch 3 -> [m1*2] => credit 1
+
+A redelivered message behind a new one goes back
+    CLIENT; open prefetch=0; enqueue; enqueue delivery_count=1; batch 2 -> [m1] => credit 1, drain, released 1
+
+An expired message is skipped
+    CLIENT; open; enqueue; enqueue expired=True; enqueue; batch 3 -> [m1 m3], warning: discarded...
+
+A full buffer needs no frame
+    CLIENT; open prefetch=100; enqueue 3; batch 2 -> [m1 m2] => nothing
+
+A batch can exceed the prefetch
+    CLIENT; open prefetch=2; enqueue 6; batch 5 -> [m1 m2 m3 m4 m5]
+
+A linger ends when the batch is full
+    CLIENT; open prefetch=0; enqueue; batch 2 linger=5 -> nothing; enqueue 2 -> [m1 m2] => nothing
+
+A linger ends with a drain
+    CLIENT; open prefetch=0; enqueue; batch 3 linger=5 -> nothing => credit 1, credit 2; wait 5 -> [m1] => drain
+
+A silent broker makes the batch short
+    CLIENT; open prefetch=0; enqueue; ignore drains; batch 3 -> nothing; wait 1 -> [m1]
+
+A cancelled linger gives back its credit and its messages
+    TRANSACTED; open prefetch=0; enqueue 2; batch 3 linger=5; cancel -> CancelledError => drain, released 0-1
+
+A connection that is lost during a linger takes the messages with it
+    TRANSACTED; open prefetch=0; enqueue; batch 3 linger=5 timeout=2; cut -> ...; wait 2 -> []
+
+A blocked receive in a block learns of a lost connection during the outage
+    TRANSACTED; open; enter_block; enqueue; receive -> m1; receive; cut -> ..., TransactionRolledBackError, ...
+
+A blocked receive in a block learns of a lost control link
+    TRANSACTED; open; enter_block; enqueue; receive -> m1; receive;
+    expire_transaction -> TransactionRolledBackError, ...
+
+A block without work outlasts a lost control link
+    TRANSACTED; open; enter_block; receive; expire_transaction -> nothing; enqueue -> m1
+""")
+def test_script(script, caplog):
+    play(script, caplog)
