@@ -86,3 +86,12 @@ def test_variable_selects_proton_for_client_and_broker(monkeypatch):
 
 def test_default_outcome_counts_the_delivery_on_the_bundled_broker():
     assert "returned m2, for delivery 2" in run_python(EXAMPLES / "settlement.py").stdout
+
+
+def test_batch_example_dead_letters_only_the_bad_order():
+    lines = run_python("-W", "error", EXAMPLES / "batches.py").stdout.splitlines()
+    assert [line.partition(":")[0] for line in lines[:3]] == ["rolled back"] * 3
+    assert lines[3:] == [
+        "119 orders were invoiced, in order.",
+        "Order 107 is a dead letter: DeadLetter: failed three times",
+    ]

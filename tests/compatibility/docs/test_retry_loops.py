@@ -72,16 +72,16 @@ class TestServiceLoops(ServiceLoopScenarios):
 
 @pytest.mark.parametrize("loop_class", [ProductionLoop, RabbitMQLoop])
 def test_loop_outlasts_a_failover_that_is_longer_than_its_receive(loop_class, monkeypatch):
-    receive = jmsish.MessageConsumer.receive
+    receive = getattr(jmsish.MessageConsumer, loop_class.receive_method)
     is_interrupted = threading.Event()
 
-    def receive_during_outage(consumer, timeout):
+    def receive_during_outage(consumer, *args, timeout, **kwargs):
         if is_interrupted.is_set():
             service["stop"]()
-            return receive(consumer, TIMEOUT)
+            return receive(consumer, *args, timeout=TIMEOUT, **kwargs)
         first.stop()
         assert is_interrupted.wait(TIMEOUT)
-        message = receive(consumer, 0.01)
+        message = receive(consumer, *args, timeout=0.01, **kwargs)
         second.listen("127.0.0.1", port)
         return message
 
@@ -90,9 +90,18 @@ def test_loop_outlasts_a_failover_that_is_longer_than_its_receive(loop_class, mo
         loop = loop_class(second.url, monkeypatch)
         loop.send(1)
         service = loop.load()
-        monkeypatch.setattr(jmsish.MessageConsumer, "receive", receive_during_outage)
+        monkeypatch.setattr(jmsish.MessageConsumer, loop.receive_method, receive_during_outage)
         with jmsish.connect(f"failover:(amqp://127.0.0.1:{port})") as connection:
             connection.event_listener = lambda event: is_interrupted.set()
             service["process_orders"](connection)
         loop.collect()
         assert loop.invoiced == [1]
+
+
+@pytest.mark.parametrize("loop_class", [RabbitMQLoop])
+def test_loop_does_not_start_without_its_dead_letter_queue(loop, broker):
+    broker.delete_queue(f"{loop.prefix}.orders.dead")
+    loop.send(1, "not an order")
+    with pytest.raises(jmsish.InvalidDestinationError), jmsish.connect(loop.url) as connection:
+        loop.process(connection)
+    assert [order.delivery_count for order in loop.take("orders")] == [1]

@@ -48,8 +48,13 @@ def fail_after_send(monkeypatch, queue, faults):
 def skip_idle_wait(monkeypatch):
     """End a loop as soon as its queue is empty. The examples wait a second or two, for a distant broker."""
     receive = jmsish.MessageConsumer.receive
+    receive_many = jmsish.MessageConsumer.receive_many
 
     def receive_at_once(consumer, timeout=None):
         return receive(consumer, 0 if timeout in (1, 2) else timeout)
 
+    def receive_many_at_once(consumer, max_messages, timeout=None, **keywords):
+        return receive_many(consumer, max_messages, 0 if timeout in (1, 2) else timeout, **keywords)
+
     monkeypatch.setattr(jmsish.MessageConsumer, "receive", receive_at_once)
+    monkeypatch.setattr(jmsish.MessageConsumer, "receive_many", receive_many_at_once)

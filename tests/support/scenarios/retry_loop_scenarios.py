@@ -15,7 +15,7 @@ from tests.support.docs.failures import fail_after_send, load_example
 from tests.support.docs.pages import ROOT, code_blocks, read
 
 TIMEOUT = 60
-QUEUES = ("orders", "invoices", "dead")
+QUEUES = ("orders", "invoices", "orders.dead")
 CONNECTION_ERRORS = (jmsish.ConnectionLostError, jmsish.TransactionRolledBackError, jmsish.TransactionInDoubtError)
 
 # Precedes a service's script. The signal arrives between the third order's invoice and its commit or acknowledgement.
@@ -38,6 +38,7 @@ class Loop:
 
     is_transacted = True
     outlasts_failover = False
+    dead_letter_queue = "orders.dead"
 
     def __init__(self, url, monkeypatch):
         self.url = url
@@ -75,7 +76,7 @@ class Loop:
 
     def collect(self):
         self.invoiced += map(self.read_invoice, self.take("invoices"))
-        self.dead += map(self.read_dead_letter, self.take("dead"))
+        self.dead += map(self.read_dead_letter, self.take(self.dead_letter_queue))
 
     def read_dead_letter(self, message):
         return message.properties["number"]
@@ -89,7 +90,6 @@ class TutorialLoop(Loop):
         return message.json()["order"]
 
     def rename_queues(self, source):
-        source = source.replace('"orders.dead"', '"dead"')
         for name in QUEUES:
             source = source.replace(f'"{name}"', f'"{self.prefix}.{name}"')
         return source
@@ -101,16 +101,18 @@ class TutorialLoop(Loop):
 
 class ProductionLoop(TutorialLoop):
     outlasts_failover = True
+    receive_method = "receive_many"
 
     def read_dead_letter(self, message):
-        return int(message.jms_message_id.removeprefix("ID:"))
+        return int(message.properties["jmsish_original_message_id"].removeprefix("ID:"))
 
     def read_script(self):
         [script] = re.findall(r"^```python\n(.*?)^```$", read("docs/how-to/failover.md"), re.MULTILINE | re.DOTALL)
         return script
 
     def create_script(self):
-        return self.rename_queues(self.read_script()).replace("time.sleep(1)", "time.sleep(0)")
+        script = self.read_script().replace("time.sleep(1)", "time.sleep(0)").replace("linger=0.2", "linger=0.01")
+        return self.rename_queues(script)
 
     def load(self):
         """Return the script's names, without running its main part."""
@@ -121,16 +123,16 @@ class ProductionLoop(TutorialLoop):
     def process(self, connection):
         """Run the loop until a receive finds no order."""
         names = self.load()
-        receive = jmsish.MessageConsumer.receive
+        receive = getattr(jmsish.MessageConsumer, self.receive_method)
 
-        def receive_or_stop(consumer, timeout):
-            message = receive(consumer, timeout)
-            if message is None:
+        def receive_or_stop(consumer, *args, **kwargs):
+            received = receive(consumer, *args, **kwargs)
+            if received in (None, []):
                 names["stop"]()
-            return message
+            return received
 
         with self.monkeypatch.context() as patch:
-            patch.setattr(jmsish.MessageConsumer, "receive", receive_or_stop)
+            patch.setattr(jmsish.MessageConsumer, self.receive_method, receive_or_stop)
             names["process_orders"](connection)
 
     def start_process(self, prelude=""):
@@ -141,6 +143,7 @@ class ProductionLoop(TutorialLoop):
 
 class RabbitMQLoop(ProductionLoop):
     is_transacted = False
+    receive_method = "receive"
 
     def read_script(self):
         [function] = [block for block in code_blocks("docs/brokers/rabbitmq.md", "python") if "process_orders" in block]
@@ -148,6 +151,8 @@ class RabbitMQLoop(ProductionLoop):
 
 
 class ExampleLoop(Loop):
+    dead_letter_queue = "dead"
+
     def create_order(self, number, quantity="2"):
         return {"order_id": number, "customer": "shop", "quantity": quantity, "unit_price": "1", "currency": "EUR"}
 
@@ -199,7 +204,7 @@ class RetryLoopScenarios:
     def test_lost_connection_loses_no_order(self, loop, queue, failover):
         loop.send(1)
         loop.send(2, "not an order")
-        remaining = loop.fail_after_send(queue, ["lost connection"])
+        remaining = loop.fail_after_send(loop.dead_letter_queue if queue == "dead" else queue, ["lost connection"])
         loop.run(2, failover=failover)
         assert remaining == []
         assert set(loop.invoiced) == {1}
@@ -232,4 +237,5 @@ class ServiceLoopScenarios(RetryLoopScenarios):
         loop.collect()
         assert loop.invoiced == [1, 3]
         assert loop.dead == [2]
-        assert [(order.jms_message_id, order.delivery_count) for order in loop.take("orders")] == [("ID:4", 1)]
+        count = 2 if loop.receive_method == "receive_many" else 1  # It was part of the batch that failed.
+        assert [(order.jms_message_id, order.delivery_count) for order in loop.take("orders")] == [("ID:4", count)]
