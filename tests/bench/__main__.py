@@ -7,6 +7,7 @@ import argparse
 import sys
 
 from tests.bench import (
+    batches,
     broker,
     commit_calls,
     concurrency,
@@ -29,6 +30,7 @@ from tests.bench import (
 BENCHMARKS = {
     "rates": rates,
     "forwarding": forwarding,
+    "batches": batches,
     "concurrency": concurrency,
     "database": database,
     "volume": volume,
@@ -45,7 +47,7 @@ BENCHMARKS = {
     "startup": startup,
     "load": load,  # last, because it lowers the priority of this process
 }
-NEED_PEERS = ("forwarding", "concurrency", "database", "volume")
+NEED_PEERS = ("forwarding", "batches", "concurrency", "database", "volume")
 
 
 def main(arguments):

@@ -20,6 +20,7 @@ CASES = {
     "profile": (f"{SYNC_SEND} --profile --profile-broker", "Profile: jmsish", "Profile: broker", "tottime"),
     "counts": (f"{SYNC_SEND} --profile counts --baseline .", "Profile: baseline", "bytecodes", " send"),
     "commit-calls": ("commit-calls --sessions 2 -n 2 --repeat 1", "Calls for each transaction"),
+    "batches": ("batches --at bundled --batch 10 --seconds 0.01 --repeat 1", "10 for each commit", "asyncio"),
     "short-calls": ("short-calls --only close second-consumer -n 1 --repeat 1 --baseline .", "Ratio of times"),
     "large-send": ("large-send --at tcp -n 2 --repeat 1", "page faults"),
     "depth": ("depth -n 50 --rounds 1", "queued message"),
