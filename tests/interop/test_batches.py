@@ -3,6 +3,7 @@
 import pytest
 
 import jmsish
+from tests.generated.accounting.session_batches import forward_batches
 from tests.interop.support import TIMEOUT, extended, failover_url, on_brokers
 from tests.interop.test_artemis_retry_address import create_queue
 from tests.interop.test_artemis_routes import log_in, restricted
@@ -120,3 +121,10 @@ def test_letter_that_artemis_would_discard_or_a_session_limit_loses_no_message(r
             consumer.dead_letter(message, "bad", destination=shop.dead)
             session.commit()
     assert list_bodies(shop.take(shop.orders if user == "admin" else shop.dead, 1)) == ["bad"]
+
+
+@pytest.mark.extended
+@on_brokers("artemis")
+@pytest.mark.parametrize("seed", range(3))
+def test_competing_sessions_account_for_each_message_through_cuts(server, seed):
+    forward_batches(server.url, *(server.create_queue() for _ in range(3)), seed)

@@ -7,6 +7,7 @@ from tests.generated.accounting.changing_consumers import forward_through_changi
 from tests.generated.accounting.features import FEATURES
 from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.liveness import FAULTS, Liveness
+from tests.generated.accounting.session_batches import forward_batches
 from tests.support.app import blocking_api
 
 QUEUES = ("in", "out", "dead")
@@ -40,6 +41,12 @@ def test_restarts_beside_a_full_output_keep_each_groups_order(app, broker, batch
 @pytest.mark.parametrize("has_groups", [False, True])
 def test_changing_consumers_forward_each_message_once_and_in_order(broker, has_groups):
     forward_through_changing_consumers(broker.listen().url, "in", "out", seed=1, has_groups=has_groups)
+
+
+@pytest.mark.parametrize("profile", [None, "artemis"])
+@pytest.mark.parametrize("sessions", [1, 2])
+def test_sessions_that_take_batches_account_for_each_message(broker, sessions):
+    forward_batches(broker.listen().url, *QUEUES, seed=1, sessions=sessions)
 
 
 @pytest.mark.parametrize("profile", [None])

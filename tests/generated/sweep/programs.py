@@ -72,6 +72,36 @@ async def move_batches(case, pause=0):
     await case.close_consumers(consumer)
 
 
+@program(lingering={"linger": 0.02}, prefetching={"prefetch": 10})
+async def move_many(case, linger=0, prefetch=None):
+    """The first batch is rolled back. The second message goes to the target as a dead letter."""
+    await case.seed(4)
+    session, consumer, producer = await _open_links(case, prefetch=prefetch)
+    has_rolled_back = False
+    while not case.ledger.is_done():
+        batch = await call(consumer.receive_many(3, 3 * case.timeout, linger=linger))
+        if not batch:
+            case.expect(False, "a waiting message was not delivered")
+            break
+        case.expect(len(batch) == 1 or not any(each.jms_redelivered for each in batch), "a redelivery was not alone")
+        keys, letters = [], []
+        try:
+            for message in batch:
+                if message.jms_type != "m1":
+                    keys.append(await case.forward(producer, message))
+                else:
+                    letters.append(case.note(message))
+                    await call(consumer.dead_letter(message, "bad", destination=case.target))
+        except jmsish.TransactionRolledBackError:
+            case.expect(session.is_rollback_only, "a failed dead letter left the commit possible")
+        if not has_rolled_back:
+            await call(session.rollback())
+            has_rolled_back = True
+        elif await case.commit(session, keys) != REFUSED:
+            case.ledger.handled.update(letters)
+    await case.close_consumers(consumer)
+
+
 @program()
 async def move_with_closed_links(case):
     await case.seed(2)

@@ -44,3 +44,18 @@ async def test_rollback_keeps_the_order_and_counts_only_what_was_received(api: A
         await expect(consumer, redelivered(body))
         await env.session.commit()
     await env.queue.assert_depth(0)
+
+
+async def test_failed_batch_comes_back_singly_and_leaves_a_dead_letter(api: Api) -> None:
+    env = await create_env(api, "transacted", numbered(1, 6))
+    consumer = await env.consumer()
+    assert len(await consumer.receive_many(2, 30, linger=30)) == 2
+    await env.queue.assert_depth(6, acquired=2)
+    await env.session.rollback()
+    [first] = await consumer.receive_many(9, 30)
+    await consumer.dead_letter(first, "bad")
+    batches = [await consumer.receive_many(4, 30, linger=30) for _ in range(2)]
+    assert [" ".join(each.body for each in batch) for batch in batches] == ["m2", numbered(3, 6)]
+    await env.session.commit()
+    await env.queue.assert_depth(0)
+    assert api.observe("orders.dead").bodies == ["m1"]
