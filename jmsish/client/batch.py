@@ -159,10 +159,7 @@ def _return_prefetched(consumer: ClientConsumer, deadline: float | None) -> Proc
         if consumer.redelivery.can_release and not connection.vendor.closes_without_release:
             yield from drain_and_requeue(session, [consumer], limit)
         elif _may_replace_link(consumer):
-            if not consumer.redelivery.keeps_buffer:
-                yield from consumer.drain_once(limit)  # As for a close, nothing may be in flight at the detach.
-            if consumer.link is link and consumer.may_hold_unread and not consumer.closing:
-                yield from consumer.attachment.replace(link, limit)
+            yield from connection.vendor.replace_link(consumer, link, limit)
 
 
 def _may_replace_link(consumer: ClientConsumer) -> bool:

@@ -4,7 +4,7 @@ import pytest
 
 import jmsish
 from tests.generated.accounting.session_batches import forward_batches
-from tests.interop.support import TIMEOUT, extended, failover_url, on_brokers
+from tests.interop.support import TIMEOUT, extended, failover_url, fill, on_brokers
 from tests.interop.test_artemis_retry_address import create_queue
 from tests.interop.test_artemis_routes import log_in, restricted
 from tests.interop.test_artemis_routes import restricted_url as restricted_url
@@ -50,6 +50,30 @@ class TestArtemis:
         _, consumer = shop.open(connection)
         connection.create_session().close()
         assert list_bodies(consumer.receive_many(8, TIMEOUT, linger=5)) == numbered(8)
+
+    @pytest.mark.parametrize("arguments", [{"purge-on-no-consumers": True}, {"max-consumers": 1}, {"exclusive": True}])
+    def test_first_batch_keeps_the_messages_of_a_special_queue(self, server, connection, arguments):
+        shop = open_shop(server)
+        with jmsish.JMSTemplate(server.url) as jms:
+            jms.declare_queue(shop.orders.name, arguments=arguments)
+        session, consumer = shop.open(connection)
+        shop.fill(numbered(8))
+        received = consumer.receive_many(4, TIMEOUT, linger=5)
+        session.commit()
+        received += consumer.receive_many(4, 5, linger=5)
+        assert list_bodies(received) == numbered(8)
+        assert {message.delivery_count for message in received} == {1}
+
+    def test_first_batch_of_a_durable_subscriber_returns_the_rest_uncounted(self, server):
+        topic = jmsish.Topic(unique("prices"))
+        with jmsish.connect(server.url, client_id=unique("shop")) as connection:
+            session = connection.create_session(transacted=True)
+            consumer = session.create_durable_consumer(topic, "board")
+            fill(server.url, topic, numbered(8))
+            assert [list_bodies(consumer.receive_many(4, 5, linger=5)) for _ in range(2)] == [
+                numbered(8)[:4],
+                numbered(8)[4:],
+            ]
 
     def test_first_batch_keeps_a_shared_subscription_and_its_messages(self, connection):
         topic = jmsish.Topic(unique("prices"))

@@ -309,6 +309,14 @@ async def poll(shop):
         await shop.bill(message)
 
 
+@program("transacted", "polling", "individual")
+async def receive_many(shop):
+    """The batch stays short, so the call lingers and then drains."""
+    batch = await shop.end_early(lambda: shop.orders.receive_many(20, shop.case.timeout / 2, linger=0.01))
+    for message in batch or ():
+        await shop.bill(message)
+
+
 @program("polling")
 async def receive_body(shop):
     if await shop.end_early(lambda: shop.orders.receive_body(str, 0)):

@@ -1,6 +1,9 @@
 """The frames of a batch, and what a lost transaction does to a receive."""
 
+from jmsish.client.batch import Batch
+from jmsish.client.receive import receive
 from tests.support.client.script import play, scripts
+from tests.support.protocol.peer import Peer, message
 
 
 @scripts("""
@@ -34,6 +37,10 @@ A silent broker makes the batch short
 A cancelled linger gives back its credit and its messages
     TRANSACTED; open prefetch=0; enqueue 2; batch 3 linger=5; cancel -> CancelledError => drain, released 0-1
 
+The messages of a cancelled batch stay until no other can overtake them
+    CLIENT; open prefetch=0; enqueue 2; ignore drains; batch 3 linger=5; cancel -> CancelledError => drain;
+    answer_drain => released 0-1
+
 A connection that is lost during a linger takes the messages with it
     TRANSACTED; open prefetch=0; enqueue; batch 3 linger=5 timeout=2; cut -> ...; wait 2 -> []
 
@@ -49,3 +56,31 @@ A block without work outlasts a lost control link
 """)
 def test_script(script, caplog):
     play(script, caplog)
+
+
+def begin_first_batch():
+    """Return a peer, a handle with a default prefetch, and its first batch, which has just written a detach."""
+    peer = Peer(profile="activemq")
+    handle = peer.open(peer.session(), 10)
+    handle.batch_prefetch = 0
+    peer.enqueue(3)
+    batch = Batch(2, 0)
+    steps = handle.draw(batch.receive, None, True)
+    waiting, _ = next(steps)
+    assert handle.consumer.link is None
+    return peer, handle, steps, waiting
+
+
+def test_close_ends_a_first_batch_that_is_replacing_its_link():
+    peer, handle, steps, waiting = begin_first_batch()
+    handle.begin_close()
+    peer.pump()
+    assert waiting.done()
+    assert next(steps, None) is None
+
+
+def test_poll_after_a_cancelled_first_batch_waits_for_the_new_link():
+    peer, handle, steps, _ = begin_first_batch()
+    steps.close()
+    peer.messages.append(message(1))
+    assert peer.run(handle.draw(receive, None, wait=False)) is not None

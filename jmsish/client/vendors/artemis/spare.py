@@ -1,4 +1,4 @@
-"""A further link to a consumer's queue, which the order rule uses for a moment."""
+"""A further link to a consumer's queue, which the client uses for a moment."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Interrupted, Procedure
 from jmsish.codec import DecodeError
 from jmsish.codec.message import GROUP_ID, peek_properties
+from jmsish.engine.link import Link
 from jmsish.errors import JMSError
 
 _LOWEST_PRIORITY = 1 - 2**31
@@ -85,6 +86,32 @@ class SpareLinks:
             self._forbid(consumer, "refusal")  # The queue may be at its ``max-consumers``.
         finally:
             spare.abandon()
+
+
+def replace_link(consumer: ClientConsumer, link: Link, deadline: float | None) -> Procedure[None]:
+    """Return a consumer's unread messages by a detach, and attach another link.
+
+    A spare link bridges the gap, in which a queue with ``purge-on-no-consumers`` would delete its messages.
+    """
+    yield from consumer.drain_once(deadline)  # As for a close, nothing may be in flight at the detach.
+    if not consumer.buffer or consumer.link is not link:
+        return
+    subscription = consumer.subscription
+    if subscription is not None and not subscription.shared:  # It allows no second link.
+        yield from consumer.attachment.replace(link, deadline)
+        return
+    spare = SpareLink(consumer, _LOWEST_PRIORITY)
+    try:
+        spare.request_link()
+        yield spare.attached, deadline
+        if consumer.link is link and link.attached and not consumer.closing:
+            yield from consumer.attachment.replace(link, deadline)
+    except JMSError as error:
+        # The queue may be at its ``max-consumers``. The consumer then keeps its messages.
+        if spare.failure is None or error.scope != "link":
+            raise
+    finally:
+        consumer.attached.add_done_callback(lambda _: spare.abandon())
 
 
 def _may_have_group(message: bytes) -> bool:
