@@ -177,8 +177,8 @@ class BatchScenarios:
             assert status == KILLED
             kills += 1
             assert kills < 30
-        results = list_bodies(shop.take(shop.results, len(good)))
         assert list_bodies(shop.take(shop.dead, 1)) == ["bad"]
+        results = list_bodies(shop.take(shop.results, len(good)))
         assert kills >= 3
         assert sorted(results if shop.mode is AcknowledgeMode.TRANSACTED else set(results)) == sorted(good)
 

@@ -293,6 +293,7 @@ async def test_receive_in_a_lost_block_raises_and_so_does_the_commit(api, call):
             with pytest.raises(TransactionRolledBackError):
                 await getattr(consumer, call)(*arguments)
     assert not session.is_rollback_only
+    await api.barrier()  # This waits for the reconnect.
     await api.observe("q").wait_for_depth(2, acquired=0)
     assert (await consumer.receive(TIMEOUT)).body == "0"
     await api.observe("q").wait_prefetched(1 if call == "receive_many" else 2)
