@@ -1,4 +1,4 @@
-"""A batch loop with the default prefetch, which dies at the order "bad", and returns after the order "last".
+"""A batch loop with the default prefetch, which dies at the order "bad", and returns when its queue is empty.
 
 Usage: python -m tests.support.crashing_batch_loop URL MODE SOURCE TARGET DEAD_LETTERS
 """
@@ -17,8 +17,7 @@ def run(url, mode, source, target, dead_letters):
         session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode[mode])
         orders = session.create_consumer(source)
         results = session.create_producer(target)  # Meanwhile, the consumer prefetches.
-        while True:
-            batch = orders.receive_many(10)
+        while batch := orders.receive_many(10, timeout=1):
             for message in batch:
                 if message.delivery_count > MAX_DELIVERIES:
                     orders.dead_letter(message, "it crashes the process", destination=dead_letters)
@@ -31,8 +30,6 @@ def run(url, mode, source, target, dead_letters):
                 session.commit()
             else:
                 batch[-1].acknowledge()
-            if batch[-1].body == "last":
-                return
 
 
 if __name__ == "__main__":

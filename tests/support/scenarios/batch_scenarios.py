@@ -167,7 +167,7 @@ class BatchScenarios:
 
     @pytest.mark.extended_on_brokers
     def test_kills_with_the_default_prefetch_condemn_only_the_bad_order(self, shop):
-        good = [*numbered(60), "last"]
+        good = numbered(60)
         shop.fill([*good[:3], "bad", *good[3:]])
         queues = [queue.name for queue in (shop.orders, shop.results, shop.dead)]
         command = [sys.executable, "-m", "tests.support.crashing_batch_loop", shop.url, shop.mode.name, *queues]
