@@ -249,7 +249,9 @@ def _can_reopen(consumer: ClientConsumer) -> bool:
     has_unread_body = body is not None and body.acknowledge_at_end and body.delivery.link is link
     if has_unread_body and subscription is not None and not subscription.shared:
         return False
-    is_close_running = consumer in consumer.session.consumers
+    # Without unfinished messages, a close has ended early and goes on in the background. It releases the unread
+    # messages, which ActiveMQ Classic puts back in order only at the detach.
+    is_close_running = consumer in consumer.session.consumers or not consumer.has_unfinished
     return link.attached and link.remote_attached and not is_close_running
 
 

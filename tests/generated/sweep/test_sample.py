@@ -96,6 +96,7 @@ def test_early_ends_by_signals(name):
         ("rollback_before_listening_transacted", "split", "bundled", "timeout"),
         ("rollback_before_polling_transacted", "split", "bundled", "timeout"),
         ("close_consumer_narrow", "split", "bundled", "timeout"),
+        ("close_consumer_narrow", "split", "activemq", "timeout"),
         ("create_consumer_auto", "split", "bundled", "cancel"),
         ("recover_client", "split", "bundled", "timeout"),
         ("recover_client", "split", "rabbitmq", "timeout"),
