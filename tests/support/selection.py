@@ -38,6 +38,16 @@ ESSENTIAL = (
 )
 # These unit tests wait for real sockets, threads or processes.
 WAITING = ("tests/unit/drivers/client/", "tests/unit/drivers/server/", "tests/unit/drivers/test_frame_trace.py")
+# These search, as property tests do: they try a failure at every point, or many random operations.
+SEARCHING = (
+    "tests/protocol/transactions/test_random_operations.py",
+    "tests/unit/broker/test_full_disk.py",
+    "tests/unit/broker/test_restart_model.py",
+    "tests/unit/client/test_concurrent_close.py",
+    "tests/unit/client/test_cut_points.py",
+    "tests/unit/client/test_many_reconnects.py",
+    "tests/unit/selector/test_reference_model.py",
+)
 
 ALTERNATIVES = [("sync", "aio"), ("threads", "asyncio"), ("vm", "tcp")]
 # The scenarios of sessions and the tests of the drivers are absent, because there each API has code of its own.
@@ -57,9 +67,10 @@ def mark_tests(items):
 
 
 def is_essential(item):
-    if item.get_closest_marker("extended") or is_hypothesis_test(item.obj):  # A property test searches at length.
+    if item.get_closest_marker("extended") or is_hypothesis_test(item.obj):
         return False
-    if item.nodeid.startswith(("tests/interop/", *WAITING)):  # Some `safety` scenarios also run on real brokers.
+    # Some `safety` scenarios also run on real brokers.
+    if item.nodeid.startswith(("tests/interop/", *WAITING, *SEARCHING)):
         return False
     return item.nodeid.startswith(ESSENTIAL) or item.get_closest_marker("safety") is not None
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.selection import ESSENTIAL, find_repetitions
+from tests.support.selection import ESSENTIAL, SEARCHING, WAITING, find_repetitions
 
 ROOT = Path(__file__).parents[2]
 
@@ -28,8 +28,8 @@ def test_other_tests_are_kept(folder, cases):
     assert find(folder, cases) == []
 
 
-@pytest.mark.parametrize("beginning", ESSENTIAL)
-def test_essential_tests_exist(beginning):
+@pytest.mark.parametrize("beginning", [*ESSENTIAL, *SEARCHING, *WAITING])
+def test_listed_tests_exist(beginning):
     path, _, function = beginning.partition("::")
     found = list(ROOT.glob(f"{path}*"))
     assert found
