@@ -16,7 +16,7 @@ from jmsish.errors import FreezeReentryError
 
 
 class EnteredFreeze(Protocol):
-    """A freeze whose ``with`` block has been entered. :class:`jmsish.freezing.Freeze` implements this."""
+    """A freeze whose ``with`` block has been entered. :class:`jmsish.embedded.freezing.Freeze` implements this."""
 
     @property
     def is_held(self) -> bool:

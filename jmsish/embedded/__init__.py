@@ -1,12 +1,12 @@
 """An in-process broker, and thread-safe views of its queues, exchanges, policy and router."""
 
 from jmsish.broker import Binding, ConnectionView, SubscriptionView, TransactionView
-from jmsish.drivers.server.listener import Listener
 from jmsish.embedded.broker import Authenticator, Config, EmbeddedBroker
+from jmsish.embedded.freezing import Freeze, FrozenExchange
 from jmsish.embedded.policy import Policy
 from jmsish.embedded.router_views import Connector, Router
+from jmsish.embedded.server.listener import Listener
 from jmsish.embedded.views import ExchangeView, QueueView
-from jmsish.freezing import Freeze, FrozenExchange
 
 __all__ = [
     "Authenticator",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.embedded.server.driver import BrokerDriver
 
 
 class CurrentRun[Core]:

@@ -10,7 +10,7 @@ from typing import Final
 from jmsish.broker.management.views import QueueView
 from jmsish.broker.persistence.queue import StoredHistory
 from jmsish.broker.queues.queue import Queue
-from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.embedded.server.driver import BrokerDriver
 
 _MEMORY_BYTES: Final = 16 << 20
 """How many bytes of stored bodies a snapshot reads at a time, and keeps in memory."""

@@ -16,14 +16,14 @@ from jmsish.broker.persistence.journal import Batch
 from jmsish.broker.server.broker import Broker
 from jmsish.broker.store_records import Changes, StoredState, StoreError
 from jmsish.drivers.reentry import SERVING_BROKER, thread_states
-from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.threads import Mailbox
 from jmsish.drivers.waiting import await_result, join_thread
+from jmsish.embedded.server.driver import BrokerDriver
+from jmsish.embedded.store.errors import StoreLost, damaged
+from jmsish.embedded.store.maintenance import snapshot
+from jmsish.embedded.store.pieces import write_changes
+from jmsish.embedded.store.sqlite import SqliteStore, read_bodies
 from jmsish.errors import IllegalStateError, InvalidSelectorError
-from jmsish.stores.errors import StoreLost, damaged
-from jmsish.stores.maintenance import snapshot
-from jmsish.stores.pieces import write_changes
-from jmsish.stores.sqlite import SqliteStore, read_bodies
 
 RETRY_SECONDS: Final = 0.1
 CHECK_SECONDS: Final = 1.0

@@ -5,8 +5,8 @@ from __future__ import annotations
 import warnings
 
 from jmsish.drivers.forks import brokers
-from jmsish.drivers.server.listener import SocketReactor
 from jmsish.drivers.transports.tcp import is_loopback
+from jmsish.embedded.server.listener import SocketReactor
 from jmsish.options import ConnectionTarget
 
 _ANY_HOST = ("", "0.0.0.0", "::")

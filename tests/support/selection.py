@@ -37,7 +37,7 @@ ESSENTIAL = (
     "tests/integration/testing/test_harness.py",
 )
 # These unit tests wait for real sockets, threads or processes.
-WAITING = ("tests/unit/drivers/client/", "tests/unit/drivers/server/", "tests/unit/drivers/test_frame_trace.py")
+WAITING = ("tests/unit/drivers/client/", "tests/unit/embedded/server/", "tests/unit/drivers/test_frame_trace.py")
 # These search, as property tests do: they try a failure at every point, or many random operations.
 SEARCHING = (
     "tests/protocol/transactions/test_random_operations.py",

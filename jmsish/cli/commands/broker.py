@@ -16,9 +16,9 @@ from jmsish.cli.output import log_to_stderr, print_error
 from jmsish.cli.parsing import OneLineParser, port
 from jmsish.cli.signals import handle_signals
 from jmsish.drivers.piped_files import is_pipe
-from jmsish.drivers.server.accept import raise_descriptor_limit
 from jmsish.embedded.memory_limit import conserve_address_space
 from jmsish.embedded.paths import resolve_path
+from jmsish.embedded.server.accept import raise_descriptor_limit
 from jmsish.engine.selection import ENGINES
 
 EPILOG = """\

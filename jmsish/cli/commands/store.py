@@ -10,7 +10,7 @@ from jmsish.cli.errors import CommandError
 from jmsish.cli.output import print_error, print_line
 from jmsish.cli.parsing import OneLineParser, add_subparser
 from jmsish.embedded.paths import resolve_path
-lazy from jmsish.stores.maintenance import CheckReport
+lazy from jmsish.embedded.store.maintenance import CheckReport
 
 EPILOG = """\
 examples:
@@ -52,7 +52,7 @@ def _directory(text: str) -> Path:
 
 
 def run(arguments: argparse.Namespace) -> int:
-    from jmsish.stores import maintenance  # here, so that a missing sqlite3 is reported in one line
+    from jmsish.embedded.store import maintenance  # here, so that a missing sqlite3 is reported in one line
 
     directory, progress = arguments.directory, _ProgressPrinter()
     if arguments.verb == "backup":

@@ -13,7 +13,7 @@ PICKLES = sorted(Path(__file__).with_name("pickles").glob("*.json"))
 EXPORTING = ["jmsish", "jmsish.aio", "jmsish.app", "jmsish.sync"]
 CLIENT_PACKAGES = [
     "_api", "aio", "app", "client", "client.vendors", "client.vendors.rabbitmq", "codec", "codec.message", "drivers",
-    "drivers.client", "drivers.server", "drivers.transports", "engine", "message", "options", "profiles", "sasl",
+    "drivers.client", "drivers.transports", "engine", "message", "options", "profiles", "sasl",
     "selector", "sync",
 ]  # fmt: skip
 

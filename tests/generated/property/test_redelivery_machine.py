@@ -18,7 +18,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 import jmsish
 from jmsish import AcknowledgeMode
-from jmsish.drivers.server.registry import connect_vm
+from jmsish.drivers.vm_registry import connect_vm
 from jmsish.testing import VirtualClock
 from tests.generated.property.redelivery_model import (
     DEAD,

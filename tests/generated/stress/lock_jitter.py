@@ -11,8 +11,8 @@ from types import ModuleType
 from typing import Any
 
 import jmsish.drivers.client.threaded
-import jmsish.drivers.server.driver
 import jmsish.drivers.transports.pipe
+import jmsish.embedded.server.driver
 import jmsish.sync.consumer
 import jmsish.sync.listeners
 import jmsish.sync.session_guard
@@ -20,7 +20,7 @@ import jmsish.sync.session_guard
 PATCHED_MODULES: tuple[ModuleType, ...] = (
     jmsish.drivers.client.threaded,
     jmsish.drivers.transports.pipe,
-    jmsish.drivers.server.driver,
+    jmsish.embedded.server.driver,
     jmsish.sync.consumer,
     jmsish.sync.session_guard,
     jmsish.sync.listeners,

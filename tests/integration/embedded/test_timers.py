@@ -20,7 +20,7 @@ from jmsish.broker.router import ingress
 from jmsish.broker.router.connection import accept_link
 from jmsish.broker.security import throttle
 from jmsish.drivers.threads import SpinWait
-from jmsish.stores.sqlite import SqliteStore
+from jmsish.embedded.store.sqlite import SqliteStore
 from jmsish.testing import RouterNetwork, VirtualClock
 from jmsish.types import Symbol
 from tests.support.protocol.frames import RECEIVER, SENDER, composite

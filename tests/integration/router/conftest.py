@@ -11,7 +11,7 @@ from tests.support.router.raw import TIMEOUT
 @pytest.fixture(autouse=True)
 def _long_linger(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give slow raw clients time to read the close frame before their socket is reset."""
-    monkeypatch.setattr("jmsish.drivers.server.connection.LINGER", TIMEOUT)
+    monkeypatch.setattr("jmsish.embedded.server.connection.LINGER", TIMEOUT)
 
 
 @pytest.fixture(params=["vm", "tcp"])

@@ -13,8 +13,8 @@ import pytest
 import trustme
 
 from jmsish.broker.server.connection import ServerConnection
-from jmsish.drivers.server import connection as outlets
 from jmsish.embedded import EmbeddedBroker
+from jmsish.embedded.server import connection as outlets
 from tests.support.broker.client_frames import CLOSE, opening, receiver, sender
 
 TIMEOUT = 20

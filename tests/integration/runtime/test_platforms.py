@@ -115,7 +115,7 @@ def test_lock_file_excludes_a_second_writer(monkeypatch, tmp_path):
 
 
 def test_socket_limit_rejects_only_the_new_connection(broker, monkeypatch):
-    monkeypatch.setattr("jmsish.drivers.server.listener.MAX_SOCKETS", 2)
+    monkeypatch.setattr("jmsish.embedded.server.listener.MAX_SOCKETS", 2)
     url = broker.listen().url
     with jmsish.connect(url) as connection:
         with pytest.raises(jmsish.ConnectionLostError):

@@ -16,7 +16,7 @@ from jmsish import EmbeddedBroker, Queue, Topic
 from jmsish.broker import StoreError
 from jmsish.cli.commands import store as store_command
 from jmsish.cli.main import main
-from jmsish.stores.sqlite import SqliteStore
+from jmsish.embedded.store.sqlite import SqliteStore
 from tests.integration.store.support import files
 from tests.support.broker.world import Clock
 

@@ -10,9 +10,9 @@ import pytest
 import jmsish
 from jmsish.broker import StoreError
 from jmsish.broker.persistence.journal import Journal
-from jmsish.drivers.server.alarm import Alarm
-from jmsish.drivers.server.listener import SocketReactor
-from jmsish.stores.sqlite import SqliteStore
+from jmsish.embedded.server.alarm import Alarm
+from jmsish.embedded.server.listener import SocketReactor
+from jmsish.embedded.store.sqlite import SqliteStore
 from tests.integration.store.support import bodies, send, wait_until
 
 DYING_BROKER = """

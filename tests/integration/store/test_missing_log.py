@@ -13,8 +13,8 @@ import pytest
 from jmsish import EmbeddedBroker
 from jmsish.broker import StoreError
 from jmsish.cli.main import main
-from jmsish.stores import maintenance, sqlite
-from jmsish.stores.identity import IN_USE
+from jmsish.embedded.store import maintenance, sqlite
+from jmsish.embedded.store.identity import IN_USE
 from tests.integration.store.support import command, copy_as_crashed, files, receive, send, stamp_of, stored
 
 LOG = "store.db-wal"

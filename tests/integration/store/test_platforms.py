@@ -12,7 +12,7 @@ import pytest
 
 import jmsish
 from jmsish.drivers import files
-from jmsish.stores.directory import database_uri
+from jmsish.embedded.store.directory import database_uri
 from tests.integration.store.support import command, send, stored
 
 

@@ -16,9 +16,9 @@ from jmsish import EmbeddedBroker
 from jmsish.broker import StoreError
 from jmsish.cli.commands import store as store_command
 from jmsish.cli.main import main
-from jmsish.stores import directory as store_directory
-from jmsish.stores import maintenance, sqlite, wal
-from jmsish.stores.directory import DirectoryLock
+from jmsish.embedded.store import directory as store_directory
+from jmsish.embedded.store import maintenance, sqlite, wal
+from jmsish.embedded.store.directory import DirectoryLock
 from tests.integration.store.support import broker_process, command, copy_as_crashed, files, send, stored
 
 posix_only = pytest.mark.skipif(sys.platform == "win32", reason="Windows does not let open files be replaced")

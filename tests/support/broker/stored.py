@@ -2,8 +2,8 @@
 
 from jmsish.broker.emulation.broker import create_broker
 from jmsish.broker.store_records import StoreError
-from jmsish.stores.pieces import write_changes
-from jmsish.stores.sqlite import SqliteStore
+from jmsish.embedded.store.pieces import write_changes
+from jmsish.embedded.store.sqlite import SqliteStore
 from tests.support.broker.world import World, body_of
 
 

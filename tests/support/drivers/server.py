@@ -8,11 +8,11 @@ from time import time
 
 import trustme
 
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.listener import Listener, SocketReactor
 from jmsish.drivers.transports.base import Transport
 from jmsish.drivers.transports.tcp import connect_tcp
 from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket
+from jmsish.embedded.server.driver import BrokerDriver
+from jmsish.embedded.server.listener import Listener, SocketReactor
 from tests.support.drivers.toy import ToyBroker
 
 TIMEOUT = 20

@@ -8,7 +8,7 @@ from itertools import count
 from typing import Any
 from urllib.parse import urlsplit
 
-from jmsish.drivers.server.registry import connect_vm
+from jmsish.drivers.vm_registry import connect_vm
 from jmsish.errors import ConnectionLostError
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, composite, write
 from tests.support.protocol.raw import RawPeer, SocketTransport

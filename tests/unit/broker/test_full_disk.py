@@ -9,7 +9,7 @@ from jmsish.codec.message import message_annotations_at, split_header
 from jmsish.codec.states import ACCEPTED, MODIFIED_FAILED, AmqpError, Modified, Rejected
 from jmsish.codec.termini import Source, Target
 from jmsish.codec.transactions import Discharge
-from jmsish.stores import maintenance, pieces
+from jmsish.embedded.store import maintenance, pieces
 from jmsish.types import Symbol
 from tests.support.broker.stored import StoredWorld
 from tests.support.broker.world import SETTLED, body_of, described, in_transaction

@@ -18,15 +18,15 @@ import jmsish
 from jmsish.drivers import threads as wakeup
 from jmsish.drivers.client.callbacks import CallbackThread
 from jmsish.drivers.frame_trace import _Trace
-from jmsish.drivers.server import connection as outlet
-from jmsish.drivers.server import connector, listener
-from jmsish.drivers.server import driver as driver_module
-from jmsish.drivers.server.alarm import Alarm
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.listener import SocketReactor
-from jmsish.drivers.server.worker_pool import _MAX_THREADS, WorkerPool
 from jmsish.drivers.transports import base as transport
 from jmsish.drivers.transports.websocket import ServerWebSocket
+from jmsish.embedded.server import connection as outlet
+from jmsish.embedded.server import connector, listener
+from jmsish.embedded.server import driver as driver_module
+from jmsish.embedded.server.alarm import Alarm
+from jmsish.embedded.server.driver import BrokerDriver
+from jmsish.embedded.server.listener import SocketReactor
+from jmsish.embedded.server.worker_pool import _MAX_THREADS, WorkerPool
 from jmsish.errors import ConnectionLostError, IllegalStateError, ResourceAllocationError
 from tests.support.drivers.calls import in_thread
 from tests.support.drivers.server import TIMEOUT, ToyServer
@@ -182,7 +182,7 @@ def test_io_thread_survives_internal_error(tcp: ToyServer, monkeypatch: pytest.M
 
 @pytest.mark.parametrize("kind", ["pipe", "tcp"])
 def test_timers_recover_from_clock_error(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.driver._RETRY_DELAY", 0.01)
+    monkeypatch.setattr("jmsish.embedded.server.driver._RETRY_DELAY", 0.01)
     toy = ToyServer(kind)
     try:
         client = toy.connect()
@@ -256,7 +256,7 @@ def test_listen_racing_with_stop_closes_socket(monkeypatch: pytest.MonkeyPatch) 
 
     monkeypatch.setattr(reactor, "start", stopped_meanwhile)
     monkeypatch.setattr(
-        "jmsish.drivers.server.listener.Listener.close_socket", lambda self: created.append(self._socket.close())
+        "jmsish.embedded.server.listener.Listener.close_socket", lambda self: created.append(self._socket.close())
     )
     with pytest.raises(IllegalStateError, match="is stopped"):
         reactor.listen("127.0.0.1", 0)

@@ -217,9 +217,9 @@ async def test_cleartext_secrets_require_loopback(api: Api, files: Path, monkeyp
     for secret in ({"username": "name", "password": "key"}, {"token": lambda: SECRET}):
         text = await endpoint.connect_error(cbs=True, **secret)
         assert "cbs" in text and "allow_cleartext" in text
-    monkeypatch.setattr("jmsish.drivers.server.connection.is_loopback", lambda host: False)
+    monkeypatch.setattr("jmsish.embedded.server.connection.is_loopback", lambda host: False)
     assert "the server offers none" in await endpoint.connect_error(token=lambda: SECRET, allow_cleartext=True)
-    monkeypatch.setattr("jmsish.drivers.server.connection.is_loopback", lambda host: True)
+    monkeypatch.setattr("jmsish.embedded.server.connection.is_loopback", lambda host: True)
     await endpoint.connect(token=lambda: "good", allow_cleartext=True)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 import jmsish
 from jmsish import aio
-from jmsish.freezing import Freeze
+from jmsish.embedded.freezing import Freeze
 from jmsish.testing import VirtualClock
 from tests.support.hurry import hurried
 from tests.support.jms.api import Api, SyncApi

@@ -9,9 +9,9 @@ from time import time
 
 import pytest
 
-from jmsish.drivers.server import registry
-from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.drivers import vm_registry
 from jmsish.drivers.transports.pipe import PipeEnd
+from jmsish.embedded.server.driver import BrokerDriver
 from jmsish.errors import ConnectionLostError, IllegalStateError
 from tests.support.drivers.server import TIMEOUT
 from tests.support.drivers.toy import ToyBroker
@@ -98,14 +98,14 @@ def test_callback_holds_no_lock() -> None:
 @pytest.fixture
 def named() -> Iterator[BrokerDriver]:
     driver = BrokerDriver(ToyBroker(time), name="registry-test", clock=time)
-    registry.register(driver)
+    vm_registry.register(driver)
     yield driver
-    registry.unregister(driver)
+    vm_registry.unregister(driver)
     driver.stop()
 
 
 def test_connect_by_name(named: BrokerDriver) -> None:
-    end = registry.connect_vm("registry-test", identity="alice")
+    end = vm_registry.connect_vm("registry-test", identity="alice")
     assert end.recv(0) == b"hello\n" and end.peer == "vm://registry-test"
     (connection,) = named._entries
     assert (connection.trusted, connection.identity, connection.peer) == (True, "alice", "vm://registry-test")
@@ -113,25 +113,25 @@ def test_connect_by_name(named: BrokerDriver) -> None:
 
 def test_unknown_name_error_lists_running_brokers(named: BrokerDriver) -> None:
     with pytest.raises(ConnectionLostError, match=r"vm://nobody: .*running here: .*'registry-test'"):
-        registry.connect_vm("nobody")
-    registry.unregister(named)
+        vm_registry.connect_vm("nobody")
+    vm_registry.unregister(named)
     with pytest.raises(ConnectionLostError, match="vm://registry-test: no broker of that name"):
-        registry.connect_vm("registry-test")
+        vm_registry.connect_vm("registry-test")
 
 
 def test_duplicate_name_is_rejected(named: BrokerDriver) -> None:
     other = BrokerDriver(ToyBroker(time), name="registry-test", clock=time)
     with pytest.raises(IllegalStateError, match="'registry-test' is already running in this process"):
-        registry.register(other)
-    registry.register(named)  # registering the same driver again is allowed
-    registry.unregister(other)
-    assert "registry-test" in registry.running()
+        vm_registry.register(other)
+    vm_registry.register(named)  # registering the same driver again is allowed
+    vm_registry.unregister(other)
+    assert "registry-test" in vm_registry.running()
     other.stop()
 
 
 def test_collected_broker_is_unregistered() -> None:
     driver = BrokerDriver(ToyBroker(time), name="dropped", clock=time)
-    registry.register(driver)
+    vm_registry.register(driver)
     del driver
     gc.collect()
-    assert "dropped" not in registry.running()
+    assert "dropped" not in vm_registry.running()

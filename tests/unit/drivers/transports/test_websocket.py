@@ -25,12 +25,12 @@ from wsproto.events import (
 )
 
 from jmsish import EmbeddedBroker
-from jmsish.drivers.server.connection import SocketOutlet
-from jmsish.drivers.server.scheduler import ConnectionEntry, RoundRobin
 from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, SecureWebSocket, combine_layers, describe_failure
 from jmsish.drivers.transports.tcp import SocketTransport, connect_tcp
 from jmsish.drivers.transports.tls import TlsCodec
 from jmsish.drivers.transports.websocket import ClientWebSocket, ServerWebSocket, WebSocketCodec, WebSocketFailure
+from jmsish.embedded.server.connection import SocketOutlet
+from jmsish.embedded.server.scheduler import ConnectionEntry, RoundRobin
 from jmsish.errors import ConnectionLostError
 from tests.support.drivers.server import TIMEOUT, ToyServer, client_context, server_context
 from tests.support.protocol.frames import AMQP_HEADER, SENDER, composite, read, write

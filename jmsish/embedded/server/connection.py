@@ -10,12 +10,12 @@ from collections.abc import Callable
 from typing import Protocol
 
 from jmsish._util.time import monotonic
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.scheduler import NON_BLOCKING, ConnectionEntry, RoundRobin
 from jmsish.drivers.threads import log_exception
 from jmsish.drivers.transports.base import LOW_WATER
 from jmsish.drivers.transports.layers import LAYER_FAILURES, Layer, describe_failure, layer_name
 from jmsish.drivers.transports.tcp import is_loopback
+from jmsish.embedded.server.driver import BrokerDriver
+from jmsish.embedded.server.scheduler import NON_BLOCKING, ConnectionEntry, RoundRobin
 
 _log = logging.getLogger("jmsish.broker")
 

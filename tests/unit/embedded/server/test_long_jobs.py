@@ -11,7 +11,7 @@ import pytest
 from jmsish.broker.server.broker import Broker
 from jmsish.codec.states import ACCEPTED, RELEASED, DeliveryState
 from jmsish.codec.termini import Source, Target
-from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.embedded.server.driver import BrokerDriver
 from jmsish.engine import events
 from jmsish.engine.connection import Engine
 from jmsish.sasl.negotiation import SaslClient

@@ -22,15 +22,15 @@ from itertools import count
 from jmsish._util.time import monotonic
 from jmsish.drivers.forks import brokers
 from jmsish.drivers.reentry import SERVING_BROKER, thread_states
-from jmsish.drivers.server.accept import PendingConnections, PrioritySelector, Selectable
-from jmsish.drivers.server.connection import CHUNK_SIZE, HANDSHAKE_TIMEOUT, STALL_TIMEOUT, SocketOutlet
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.scheduler import NEVER, SLICE, RoundRobin
 from jmsish.drivers.threads import SpinWait, Wakeup, log_exception, start_daemon
 from jmsish.drivers.transports.layers import combine_layers
 from jmsish.drivers.transports.tcp import address_text
 from jmsish.drivers.transports.tls import TlsCodec
 from jmsish.drivers.transports.websocket import WebSocketCodec
+from jmsish.embedded.server.accept import PendingConnections, PrioritySelector, Selectable
+from jmsish.embedded.server.connection import CHUNK_SIZE, HANDSHAKE_TIMEOUT, STALL_TIMEOUT, SocketOutlet
+from jmsish.embedded.server.driver import BrokerDriver
+from jmsish.embedded.server.scheduler import NEVER, SLICE, RoundRobin
 from jmsish.errors import IllegalStateError, JMSError, ResourceAllocationError
 
 _log = logging.getLogger("jmsish.broker")

@@ -14,7 +14,7 @@ from zlib import crc32
 
 from jmsish._util.time import monotonic
 from jmsish.broker.store_records import Changes, MessageRecord, StoredState, StoreError
-from jmsish.stores.directory import (
+from jmsish.embedded.store.directory import (
     COPY_NAME,
     FILE_NAME,
     INDEX_NAME,
@@ -27,10 +27,10 @@ from jmsish.stores.directory import (
     is_new,
     make_directory,
 )
-from jmsish.stores.errors import damaged, is_corruption, translate_errors
-from jmsish.stores.identity import IN_USE, FileWatch, check_files, set_stamp
-from jmsish.stores.repacking import Gaps
-from jmsish.stores.reserve import DiskReserve
+from jmsish.embedded.store.errors import damaged, is_corruption, translate_errors
+from jmsish.embedded.store.identity import IN_USE, FileWatch, check_files, set_stamp
+from jmsish.embedded.store.repacking import Gaps
+from jmsish.embedded.store.reserve import DiskReserve
 
 FORMAT_VERSION: Final = 2
 APPLICATION_ID: Final = int.from_bytes(b"JMSH", "big")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import jmsish
-from jmsish.drivers.server import driver, listener, scheduler
+from jmsish.embedded.server import driver, listener, scheduler
 from tests.support.drivers.server import TIMEOUT
 
 BODY = bytes(range(256)) * 500

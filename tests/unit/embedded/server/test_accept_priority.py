@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from jmsish.drivers.server import accept, listener
-from jmsish.drivers.server.accept import PrioritySelector
-from jmsish.drivers.server.connection import SocketOutlet
+from jmsish.embedded.server import accept, listener
+from jmsish.embedded.server.accept import PrioritySelector
+from jmsish.embedded.server.connection import SocketOutlet
 from tests.support.drivers.calls import Threads
 from tests.support.drivers.server import TIMEOUT, ToyServer
 from tests.support.drivers.toy import ToyConnection

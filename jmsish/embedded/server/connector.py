@@ -12,15 +12,14 @@ from urllib.parse import unquote, urlsplit
 
 from jmsish._util.time import monotonic
 from jmsish.drivers.interfaces import ServerConnection
-from jmsish.drivers.server import registry
-from jmsish.drivers.server.bridge import connect_drivers
-from jmsish.drivers.server.connection import HANDSHAKE_TIMEOUT, SocketOutlet
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.listener import SocketReactor
 from jmsish.drivers.threads import log_exception
 from jmsish.drivers.transports.layers import Layer, combine_layers, describe_failure
 from jmsish.drivers.transports.tcp import address_text, connect_socket
 from jmsish.drivers.transports.tls import TlsCodec
+from jmsish.embedded.server.bridge import connect_drivers
+from jmsish.embedded.server.connection import HANDSHAKE_TIMEOUT, SocketOutlet
+from jmsish.embedded.server.driver import BrokerDriver, find_driver
+from jmsish.embedded.server.listener import SocketReactor
 from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError
 
 _log = logging.getLogger("jmsish.broker")
@@ -124,7 +123,7 @@ class Dialer:
         url = urlsplit(request.url)
         if url.scheme == "vm":
             name = unquote(url.netloc.rpartition("@")[2])  # the name is displayed, so strip any credentials
-            connect_drivers(self._driver, lambda: request.connector.on_connected(f"vm://{name}"), registry.find(name))
+            connect_drivers(self._driver, lambda: request.connector.on_connected(f"vm://{name}"), find_driver(name))
             return
         host, port = url.hostname or "localhost", url.port or PORTS[url.scheme]
         peer = address_text(host, port)

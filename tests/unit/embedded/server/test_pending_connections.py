@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from jmsish import EmbeddedBroker, connect
-from jmsish.drivers.server.accept import PendingConnections, raise_descriptor_limit
+from jmsish.embedded.server.accept import PendingConnections, raise_descriptor_limit
 from tests.support.drivers.server import TIMEOUT
 
 

@@ -6,7 +6,7 @@ import gc
 import threading
 from time import monotonic
 
-from jmsish.drivers.server.alarm import Alarm
+from jmsish.embedded.server.alarm import Alarm
 
 TIMEOUT = 30.0
 

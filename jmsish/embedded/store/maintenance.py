@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from jmsish.broker.store_records import MOVES, QUEUE, MessageRecord, StoreError
-from jmsish.stores.directory import (
+from jmsish.embedded.store.directory import (
     COPY_NAME,
     FILE_NAME,
     LOG_NAME,
@@ -28,9 +28,9 @@ from jmsish.stores.directory import (
     ready_copies,
     replace_database,
 )
-from jmsish.stores.errors import damaged, is_corruption, translate_errors
-from jmsish.stores.identity import MissingLogError, check_files, check_unlocked_files, set_stamp
-from jmsish.stores.sqlite import FORMAT_VERSION, SCHEMA, connect, read_bodies
+from jmsish.embedded.store.errors import damaged, is_corruption, translate_errors
+from jmsish.embedded.store.identity import MissingLogError, check_files, check_unlocked_files, set_stamp
+from jmsish.embedded.store.sqlite import FORMAT_VERSION, SCHEMA, connect, read_bodies
 
 Progress = Callable[[str, int, int], None]
 """Called often with the current activity, the work done and the total (0 if unknown)."""

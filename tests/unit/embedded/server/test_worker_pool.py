@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 import jmsish
-from jmsish.drivers.server.worker_pool import _MAX_PER_HOST, WorkerPool
+from jmsish.embedded.server.worker_pool import _MAX_PER_HOST, WorkerPool
 from tests.support.drivers.server import TIMEOUT, ToyServer
 
 
@@ -53,7 +53,7 @@ def test_disconnect_during_task_is_harmless(tcp: ToyServer) -> None:
 
 
 def test_task_is_skipped_for_closed_connection(tcp: ToyServer) -> None:
-    from jmsish.drivers.server.driver import BlockingTasks
+    from jmsish.embedded.server.driver import BlockingTasks
 
     class ClosedConnection:
         closed = True
@@ -113,7 +113,7 @@ def test_busy_host_does_not_starve_others() -> None:
 
 
 def test_hosts_are_served_round_robin(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.worker_pool._MAX_THREADS", 1)
+    monkeypatch.setattr("jmsish.embedded.server.worker_pool._MAX_THREADS", 1)
     pool, requested = WorkerPool("test"), list[str]()
     started, proceed, done = threading.Event(), threading.Event(), threading.Event()
 
@@ -145,7 +145,7 @@ def test_worker_survives_exception(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_idle_workers_exit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.worker_pool._IDLE_TIMEOUT", 0.001)
+    monkeypatch.setattr("jmsish.embedded.server.worker_pool._IDLE_TIMEOUT", 0.001)
     pool, ran = WorkerPool("test"), threading.Event()
     workers: list[threading.Thread] = []
 

@@ -12,9 +12,9 @@ from collections.abc import Callable
 
 import pytest
 
-from jmsish.drivers.server.connection import SocketOutlet
-from jmsish.drivers.server.listener import SocketReactor
 from jmsish.drivers.transports.tcp import connect_tcp
+from jmsish.embedded.server.connection import SocketOutlet
+from jmsish.embedded.server.listener import SocketReactor
 from jmsish.errors import IllegalStateError, ResourceAllocationError
 from tests.support.drivers.calls import Threads
 from tests.support.drivers.server import TIMEOUT, LineReader, ToyServer, server_context
@@ -116,7 +116,7 @@ def test_garbage_closes_only_its_connection(tcp: ToyServer) -> None:
 
 def test_late_input_does_not_discard_final_output(tcp: ToyServer, monkeypatch: pytest.MonkeyPatch) -> None:
     """Closing a socket with unread input sends a reset, which discards data the peer has not read."""
-    monkeypatch.setattr("jmsish.drivers.server.connection.LINGER", TIMEOUT)
+    monkeypatch.setattr("jmsish.embedded.server.connection.LINGER", TIMEOUT)
     bad = connect_raw(tcp)
     bad.sendall(b"nonsense\n")
     wait_until(tcp, lambda: tcp.broker.connections[0].closed)
@@ -126,7 +126,7 @@ def test_late_input_does_not_discard_final_output(tcp: ToyServer, monkeypatch: p
 
 
 def test_lingering_peer_is_disconnected(tcp: ToyServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.connection.LINGER", 0.02)
+    monkeypatch.setattr("jmsish.embedded.server.connection.LINGER", 0.02)
     bad = connect_raw(tcp)
     bad.sendall(b"nonsense\n")
     wait_until(tcp, lambda: len(tcp.reactor._outlets) == 1)  # the probing connection
@@ -170,7 +170,7 @@ def test_io_thread_survives_broker_error(tcp: ToyServer, caplog: pytest.LogCaptu
 
 def test_accept_retries_when_out_of_descriptors(tcp: ToyServer, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     assert tcp.listener is not None
-    monkeypatch.setattr("jmsish.drivers.server.listener._ERROR_PAUSE", 0.01)
+    monkeypatch.setattr("jmsish.embedded.server.listener._ERROR_PAUSE", 0.01)
     real, failures = tcp.listener._socket, [OSError(errno.EMFILE, "Too many open files")] * 2
 
     class FailingSocket:
@@ -297,7 +297,7 @@ def test_stop_closes_all_connections_gracefully(net: ToyServer) -> None:
 
 
 def test_stop_does_not_wait_for_stalled_peer(tcp: ToyServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("jmsish.drivers.server.listener._STOP_GRACE", 0.02)
+    monkeypatch.setattr("jmsish.embedded.server.listener._STOP_GRACE", 0.02)
     stalled = connect_raw(tcp)
     stalled.sendall(b"flood 30000 1000\n")
     wait_until(tcp, lambda: tcp.broker.connections[0].flood != [])
@@ -350,9 +350,9 @@ def test_plain_and_tls_listeners_coexist(tcp: ToyServer) -> None:
 
 def test_close_during_backlog_keeps_final_output(tcp: ToyServer, monkeypatch: pytest.MonkeyPatch) -> None:
     """Reading is paused during a backlog and must resume when the broker closes the connection."""
-    monkeypatch.setattr("jmsish.drivers.server.connection.LINGER", 3 * TIMEOUT)
+    monkeypatch.setattr("jmsish.embedded.server.connection.LINGER", 3 * TIMEOUT)
     monkeypatch.setattr(tcp.driver, "_slice", lambda: 0.0)
-    monkeypatch.setattr("jmsish.drivers.server.driver.ROUND", 0.0)
+    monkeypatch.setattr("jmsish.embedded.server.driver.ROUND", 0.0)
     client = connect_raw(tcp)
     client.sendall(b"echo x\n" * 2000 + b"bye\n" + b"echo y\n" * 30_000)
     for _ in range(200):

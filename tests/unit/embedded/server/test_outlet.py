@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable
 from typing import Any, cast
 
-from jmsish.drivers.server.connection import Reactor, SocketOutlet
+from jmsish.embedded.server.connection import Reactor, SocketOutlet
 
 
 class NoReactor:

@@ -15,10 +15,10 @@ from types import FrameType
 
 import pytest
 
-from jmsish.drivers.server import alarm
-from jmsish.drivers.server import driver as driver_module
-from jmsish.drivers.server.driver import BrokerDriver
 from jmsish.drivers.transports.pipe import PipeEnd
+from jmsish.embedded.server import alarm
+from jmsish.embedded.server import driver as driver_module
+from jmsish.embedded.server.driver import BrokerDriver
 from jmsish.errors import ConnectionLostError, IllegalStateError
 from jmsish.testing import VirtualClock
 from tests.support.drivers.calls import Threads, in_thread

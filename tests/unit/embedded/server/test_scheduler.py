@@ -6,10 +6,10 @@ from itertools import count, pairwise
 
 import pytest
 
-from jmsish.drivers.server import driver as driver_module
-from jmsish.drivers.server import scheduler
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.scheduler import SMALL_INPUT, InputBacklog
+from jmsish.embedded.server import driver as driver_module
+from jmsish.embedded.server import scheduler
+from jmsish.embedded.server.driver import BrokerDriver
+from jmsish.embedded.server.scheduler import SMALL_INPUT, InputBacklog
 from tests.support.drivers.sink import Sink
 from tests.support.drivers.toy import OUTPUT_LIMIT, ToyBroker, ToyConnection
 

@@ -18,7 +18,7 @@ TIMEOUT = 30.0
 @pytest.fixture
 def peer(monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
     """Extend the linger time, since the default is too short on a busy machine."""
-    monkeypatch.setattr("jmsish.drivers.server.connection.LINGER", TIMEOUT)
+    monkeypatch.setattr("jmsish.embedded.server.connection.LINGER", TIMEOUT)
     with EmbeddedBroker(config={"policy": {"max_message_size": LIMIT}}) as broker:
         listener = broker.listen()
         with socket.create_connection((listener.host, listener.port), timeout=TIMEOUT) as peer:

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from jmsish.broker.store_records import StoreError
-from jmsish.stores.directory import FILE_NAME, LOG_NAME
-from jmsish.stores.errors import StoreLost, damaged
-from jmsish.stores.wal import read_log
+from jmsish.embedded.store.directory import FILE_NAME, LOG_NAME
+from jmsish.embedded.store.errors import StoreLost, damaged
+from jmsish.embedded.store.wal import read_log
 
 _HEADER: Final = struct.Struct(">16sHB9xI8xI")  # magic, page size, write version, page count, schema cookie
 _ROLLBACK_JOURNAL: Final = 1  # the write version of a database that is not in WAL mode (section 1.3.3)

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 
-from jmsish.drivers.server.bridge import connect_drivers
-from jmsish.drivers.server.driver import BrokerDriver
+from jmsish.embedded.server.bridge import connect_drivers
+from jmsish.embedded.server.driver import BrokerDriver
 from tests.support.drivers.server import TIMEOUT
 from tests.support.drivers.toy import ToyBroker, ToyConnection
 

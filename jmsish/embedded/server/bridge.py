@@ -12,9 +12,9 @@ from collections import deque
 from collections.abc import Callable
 
 from jmsish.drivers.interfaces import ServerConnection
-from jmsish.drivers.server.driver import BrokerDriver
-from jmsish.drivers.server.scheduler import ConnectionEntry
 from jmsish.drivers.transports.base import LOW_WATER
+from jmsish.embedded.server.driver import BrokerDriver
+from jmsish.embedded.server.scheduler import ConnectionEntry
 
 # After this many transfers the calling thread leaves further work to the drivers' own threads.
 _MAX_INLINE_TRANSFERS = 256

@@ -4,33 +4,42 @@ from __future__ import annotations
 
 import threading
 import weakref
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from jmsish._util.process import in_child
 from jmsish.drivers.transports.pipe import PipeEnd
 from jmsish.errors import ConnectionLostError, IllegalStateError
 
-if TYPE_CHECKING:  # every client imports this module, and most never run a broker
-    from jmsish.drivers.server.driver import BrokerDriver
+
+class VmBroker(Protocol):
+    """What a client needs of a broker in its own process."""
+
+    @property
+    def name(self) -> str:
+        """The name in the broker's ``vm://`` URL."""
+
+    def connect(self, peer: str, identity: str | None = None) -> PipeEnd:
+        """Open a connection, and return the client's end."""
+
 
 # Weak, so that an unreferenced broker without connections can be collected even if it was never stopped.
-_running: weakref.WeakValueDictionary[str, BrokerDriver] = weakref.WeakValueDictionary()
+_running: weakref.WeakValueDictionary[str, VmBroker] = weakref.WeakValueDictionary()
 _lock = threading.Lock()  # no other lock is taken while this one is held
 
 
-def register(driver: BrokerDriver) -> None:
+def register(broker: VmBroker) -> None:
     """Register a broker under its name, which must be unique."""
     with _lock:
-        if _running.get(driver.name, driver) is not driver:
-            raise IllegalStateError(f"a broker named {driver.name!r} is already running in this process")
-        _running[driver.name] = driver
+        if _running.get(broker.name, broker) is not broker:
+            raise IllegalStateError(f"a broker named {broker.name!r} is already running in this process")
+        _running[broker.name] = broker
 
 
-def unregister(driver: BrokerDriver) -> None:
+def unregister(broker: VmBroker) -> None:
     """Remove a broker, unless its name now belongs to another one."""
     with _lock:
-        if _running.get(driver.name) is driver:
-            del _running[driver.name]
+        if _running.get(broker.name) is broker:
+            del _running[broker.name]
 
 
 def running() -> list[str]:
@@ -39,17 +48,17 @@ def running() -> list[str]:
         return sorted(_running)
 
 
-def find(name: str) -> BrokerDriver:
+def find(name: str) -> VmBroker:
     """Return the named broker, or raise ``ConnectionLostError``."""
     with _lock:
-        driver = _running.get(name)
-    if driver is None:
+        broker = _running.get(name)
+    if broker is None:
         others = running()
         hint = "running here: " + ", ".join(map(repr, others)) if others else "none is running"
         raise ConnectionLostError(
             f"cannot connect to vm://{name}: no broker of that name in this process ({hint}); start it first"
         )
-    return driver
+    return broker
 
 
 def connect_vm(name: str, *, identity: str | None = None) -> PipeEnd:

@@ -20,15 +20,19 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from types import BuiltinFunctionType
-from typing import Any
+from typing import Any, cast
 
 from jmsish._util.time import monotonic
+from jmsish.drivers import vm_registry
 from jmsish.drivers.deferred_logs import deferred, emit_deferred
 from jmsish.drivers.forks import brokers
 from jmsish.drivers.interfaces import BrokerCore, ServerConnection, SteppedClock, as_stepped_clock
 from jmsish.drivers.reentry import HOLDING_LOCK, thread_states
-from jmsish.drivers.server.alarm import Alarm
-from jmsish.drivers.server.scheduler import (
+from jmsish.drivers.threads import log_exception
+from jmsish.drivers.transports.base import Outlet, wake_all
+from jmsish.drivers.transports.pipe import PipeEnd
+from jmsish.embedded.server.alarm import Alarm
+from jmsish.embedded.server.scheduler import (
     CONTENTION_WINDOW,
     NON_BLOCKING,
     ROUND,
@@ -40,10 +44,7 @@ from jmsish.drivers.server.scheduler import (
     DeadlineHeap,
     InputBacklog,
 )
-from jmsish.drivers.server.worker_pool import BlockingTasks
-from jmsish.drivers.threads import log_exception
-from jmsish.drivers.transports.base import Outlet, wake_all
-from jmsish.drivers.transports.pipe import PipeEnd
+from jmsish.embedded.server.worker_pool import BlockingTasks
 from jmsish.errors import ConnectionLostError, IllegalStateError, JMSError
 
 _log = logging.getLogger("jmsish.broker")
@@ -656,3 +657,8 @@ class BrokerDriver:
         self._inbox.clear()
         self._backlogged.clear()
         self._alarm.disown()
+
+
+def find_driver(name: str) -> BrokerDriver:
+    """Return the driver of the broker at ``vm://NAME``, or raise ``ConnectionLostError``."""
+    return cast(BrokerDriver, vm_registry.find(name))
