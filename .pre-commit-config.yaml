@@ -18,7 +18,7 @@ repos:
         name: the generated threaded API is current
         entry: python -m tests.support.generate_sync --check
         language: system
-        files: ^(jmsish/(aio|sync|otel)/|tests/support/generate_sync\.py$)
+        files: ^(jmsish/(aio|sync|app/aio|app/sync|otel)/|tests/support/generate_sync\.py$)
         pass_filenames: false
       - id: manual-tables
         name: the manual's generated tables are current

@@ -13,8 +13,8 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import jmsish.aio
+from jmsish.app.sync.worker.unit import Unit
 from jmsish.client.producer import ClientProducer
-from jmsish.sync.worker.unit import Unit
 
 TIMEOUT = 60
 

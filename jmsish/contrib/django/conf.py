@@ -14,9 +14,9 @@ from django.db import DEFAULT_DB_ALIAS
 from django.dispatch import receiver
 
 from jmsish._api.arguments import to_positive_seconds
+from jmsish.app.sync.template import JMSTemplate
 from jmsish.contrib.inbox import DEFAULT_RETENTION
 from jmsish.options import parse_url
-from jmsish.sync.template import JMSTemplate
 
 _DEFAULTS = {
     "URL": None,

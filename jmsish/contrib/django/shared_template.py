@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any, cast
 
 from jmsish._util.harness import find_newest, harnesses
+from jmsish.app.sync.template import JMSTemplate
 from jmsish.contrib.django.conf import read_settings
-from jmsish.sync.template import JMSTemplate
 
 
 class _TemplateProxy:

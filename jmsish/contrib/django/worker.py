@@ -10,9 +10,9 @@ from django.utils.module_loading import import_string, module_has_submodule
 
 from jmsish import Listeners, Worker, aio
 from jmsish.app.middleware import is_async
+from jmsish.app.sync.concurrency import check_code
 from jmsish.contrib.django.conf import blame_key, read_settings
 from jmsish.contrib.django.connections import ConnectionManager
-from jmsish.sync.concurrency import check_code
 
 
 def create_worker(*app_labels: str, **options: Any) -> Worker:

@@ -19,8 +19,8 @@ from functools import partial
 from typing import Any
 
 from jmsish._util.time import monotonic
+from jmsish.app.sync.concurrency import Task
 from jmsish.contrib.storage import Deadlines, Storage
-from jmsish.sync.concurrency import Task
 
 _TOLERATED_HANGING_CALLS = 8
 _MAX_WAIT = 24 * 3600.0  # below threading.TIMEOUT_MAX on every platform

@@ -8,10 +8,10 @@ from contextlib import suppress
 from functools import partial
 
 from jmsish._util.time import monotonic
+from jmsish.app.sync.concurrency import Event
 from jmsish.contrib.relay.database import Database
 from jmsish.contrib.relay.delays import Delayer
 from jmsish.contrib.storage import Backlog, describe_error, real_milliseconds
-from jmsish.sync.concurrency import Event
 
 _log = logging.getLogger("jmsish.app")
 

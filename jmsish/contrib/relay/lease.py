@@ -12,9 +12,9 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from jmsish._util.time import monotonic
+from jmsish.app.sync.concurrency import Event
 from jmsish.contrib.relay.database import Database
 from jmsish.contrib.storage import Storage, real_milliseconds
-from jmsish.sync.concurrency import Event
 
 _log = logging.getLogger("jmsish.app")
 

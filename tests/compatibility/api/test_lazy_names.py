@@ -43,7 +43,7 @@ def test_every_name_in_dir_exists_without_extras():
     "path",
     [
         "errors.JMSError", "types.Symbol", "events", "options.Proxy", "codec.frames", "drivers.frame_trace.begin",
-        "app.policy.RetryPolicy", "sync.worker.Worker", "aio.worker.Worker", "broker.BrokerConfig", "freezing.Freeze",
+        "app.policy.RetryPolicy", "sync.Worker", "aio.Worker", "broker.BrokerConfig", "freezing.Freeze",
         "embedded.Binding", "testing.Harness",
     ],
 )  # fmt: skip
@@ -72,7 +72,7 @@ def test_name_can_be_patched_before_its_first_use(name):
     """)
 
 
-@pytest.mark.parametrize("source", ["sync.connect", "sync.Connection", "sync.worker.Worker"])
+@pytest.mark.parametrize("source", ["sync.connect", "sync.Connection", "app.sync.worker.Worker"])
 def test_first_use_does_not_keep_a_patch_of_the_source(source):
     name = source.rpartition(".")[2]
     run_program(f"""

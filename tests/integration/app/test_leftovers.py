@@ -5,8 +5,8 @@ from concurrent.futures import Future
 import pytest
 
 import jmsish
-from jmsish.sync.worker.committer import AcknowledgingCommitter
-from jmsish.sync.worker.unit import Unit
+from jmsish.app.sync.worker.committer import AcknowledgingCommitter
+from jmsish.app.sync.worker.unit import Unit
 from tests.generated.accounting.backlog import SETUPS, Backlog
 from tests.support.app import TIMEOUT, record_waits, run_until, wait_for
 

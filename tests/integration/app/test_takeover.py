@@ -3,7 +3,7 @@
 import pytest
 
 import jmsish
-from jmsish.sync.worker.unit import Unit
+from jmsish.app.sync.worker.unit import Unit
 from jmsish.testing import cut
 from tests.generated.accounting.backlog import SETUPS, Backlog
 from tests.support.app import run_until, wait_for

@@ -10,10 +10,10 @@ import pytest
 
 import jmsish
 import jmsish.aio
+from jmsish.app.sync import concurrency
 from jmsish.drivers import threads
 from jmsish.drivers.client import threaded
 from jmsish.drivers.reentry import must_not_wait
-from jmsish.sync import concurrency
 from tests.support.app import wait_for
 
 WAIT = 30

@@ -46,7 +46,7 @@ def test_worker_forwards_every_message(url, seed, batch_size):
 
 
 def test_worker_replies_to_more_queues_than_it_keeps_producers_for(url, seed, monkeypatch):
-    monkeypatch.setattr("jmsish.sync.worker.sender.MAX_CACHED_PRODUCERS", 16)
+    monkeypatch.setattr("jmsish.app.sync.worker.sender.MAX_CACHED_PRODUCERS", 16)
     worker = jmsish.Worker(url)
 
     @worker.listener("in", concurrency=THREADS)

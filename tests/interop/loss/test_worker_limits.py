@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 
 import jmsish
-from jmsish.sync.worker import committer
+from jmsish.app.sync.worker import committer
 from tests.interop.loss.test_worker_causes import Flow, numbers
 from tests.interop.support import RABBITMQ, REAL_BROKERS, TIMEOUT, drain_queue, on_brokers
 from tests.support.app import blocking_api, run_until, take, wait_for

@@ -8,7 +8,7 @@ from queue import SimpleQueue
 import pytest
 
 import jmsish
-import jmsish.aio.worker.unit
+import jmsish.app.aio.worker.unit
 from jmsish.app.read_ahead import GroupReadAhead
 from tests.interop.brokers.artemis import Artemis
 from tests.interop.loss.test_worker_causes import Flow, numbers
@@ -129,7 +129,7 @@ def test_new_groups_are_not_tied_to_a_stuck_unit(open_shop, monkeypatch):
 )
 def test_nothing_is_read_ahead_that_a_crash_would_cost_too_much(open_shop, options, reads_ahead, monkeypatch):
     checks = []
-    for unit in {jmsish.sync.worker.unit.Unit, jmsish.aio.worker.unit.Unit}:
+    for unit in {jmsish.app.sync.worker.unit.Unit, jmsish.app.aio.worker.unit.Unit}:
         monkeypatch.setattr(unit, "make_room", lambda self, call=unit.make_room: checks.append(call(self)))
     shop = open_shop(**options)
     shop.get_stuck()

@@ -2,11 +2,11 @@
 
 import pytest
 
+from jmsish.app.shared_consumer import Distributor, Redelivery
 from jmsish.client.held import HeldDeliveries
 from jmsish.client.operations import StepFuture
 from jmsish.client.redelivery import with_delivery_count
 from jmsish.client.requeue import drain_and_requeue
-from jmsish.client.shared_consumer import Distributor, Redelivery
 from jmsish.codec.message import encode_message
 from jmsish.codec.states import RELEASED
 from jmsish.engine.transfers import OutgoingStream

@@ -7,7 +7,7 @@ import queue
 import threading
 
 import jmsish
-from jmsish.sync.worker.receiver import Receiver
+from jmsish.app.sync.worker.receiver import Receiver
 from tests.support.app import TIMEOUT, wait_for
 from tests.support.relay import UP
 

@@ -1,7 +1,7 @@
 import threading
 
-from jmsish.sync.worker import task_pool
-from jmsish.sync.worker.task_pool import TaskPool
+from jmsish.app.sync.worker import task_pool
+from jmsish.app.sync.worker.task_pool import TaskPool
 from tests.support.app import TIMEOUT
 
 

@@ -5,10 +5,10 @@ import threading
 import pytest
 
 import jmsish
+from jmsish.app.sync.concurrency import Lock
 from jmsish.client.operations import StepFuture
 from jmsish.drivers.client.threaded import ThreadedDriver
 from jmsish.drivers.threads import is_free
-from jmsish.sync.concurrency import Lock
 from tests.support.app import wait_for
 from tests.support.drivers.calls import TIMEOUT, in_thread
 

@@ -1,5 +1,0 @@
-"""Internal: the parts of the worker that wait or do I/O. Start with ``unit``; its rules are in ``jmsish.app``."""
-
-from jmsish.aio.worker.api import Worker
-
-__all__ = ["Worker"]

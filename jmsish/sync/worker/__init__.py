@@ -1,6 +1,0 @@
-# Generated from jmsish/aio/worker/__init__.py by python -m tests.support.generate_sync. Do not edit.
-"""Internal: the parts of the worker that wait or do I/O. Start with ``unit``; its rules are in ``jmsish.app``."""
-
-from jmsish.sync.worker.api import Worker
-
-__all__ = ["Worker"]
