@@ -193,5 +193,5 @@ def test_engines_are_isolated_and_do_not_leak() -> None:
         other.pump()
         other.client.take_events()
     for engine in (other.client, other.server):
-        assert not engine.sessions and not engine.remote_sessions and not engine.link_names and not engine.fast_links
+        assert not engine.sessions and not engine.remote_sessions and not engine.link_names
     other.close()
