@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import Future
+from typing import Final
 
 from jmsish.client.errors import error_from_peer
 from jmsish.client.interfaces import ConnectionContext
@@ -57,7 +58,7 @@ class ConnectionSession:
             link.fail(error)
 
 
-class ControlLink:
+class ControlLink[L: Link = Link]:
     """A link that creates or finds a node by attaching, and deletes the node by closing.
 
     `label` names the node in errors. `on_created` runs as soon as the broker's attach frame is processed.
@@ -66,14 +67,14 @@ class ControlLink:
     def __init__(
         self,
         session: ConnectionSession,
-        link: Link,
+        link: L,
         label: str,
         on_created: Callable[[ControlLink], object] | None = None,
     ) -> None:
         self._session = session
         self._label = label
         self._on_created = on_created
-        self.link = link
+        self.link: Final = link
         self.attached: Future[None] = StepFuture()
         self.detached: Future[None] = StepFuture()
         link.context = self

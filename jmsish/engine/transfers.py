@@ -9,7 +9,7 @@ from jmsish.engine.backend import transfer_performative
 from jmsish.engine.delivery import UNSENT, Delivery
 from jmsish.engine.events import SENT
 lazy from jmsish.codec.states import DeliveryState
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import SenderLink
 lazy from jmsish.engine.session import EngineSession
 
 _MASK = 0xFFFFFFFF
@@ -24,10 +24,11 @@ OUTPUT_LIMIT = 1 << 20
 class OutgoingTransfer:
     """A delivery in a session's backlog (its queue of deliveries still to be written), with its write position."""
 
-    __slots__ = ("_head", "_start", "delivery", "offset", "started")
+    __slots__ = ("_head", "_start", "delivery", "link", "offset", "started")
 
-    def __init__(self, delivery: Delivery, head: bytes = b"", start: int = 0) -> None:
+    def __init__(self, link: SenderLink, delivery: Delivery, head: bytes = b"", start: int = 0) -> None:
         """Prepare to send ``head + delivery.payload[start:]``."""
+        self.link = link
         self.delivery = delivery
         self.offset = 0
         self.started = False
@@ -56,13 +57,13 @@ class OutgoingTransfer:
         """Return whether the delivery may need more than one frame."""
         state = self.delivery.state
         extra = len(self.delivery.tag) + (0 if state is None else len(state.encoded))
-        return self.started or size + extra + _TRANSFER_OVERHEAD > self.delivery.link.session.engine.max_frame_out
+        return self.started or size + extra + _TRANSFER_OVERHEAD > self.link.session.engine.max_frame_out
 
     def _write_frame(self, session: EngineSession, size: int) -> bool:
         """Write the next frame and return whether it was the last."""
         if not self.started:
             self._assign_id(session)
-        # Measure the performative with `more` set; that flag is one byte whether true or false. Link.send has checked
+        # Measure the performative with `more` set; that flag is one byte whether true or false. The link has checked
         # that the performative leaves room for some payload.
         engine, performative = session.engine, transfer_performative(self.delivery, not self.started, True)
         room = engine.max_frame_out - 8 - len(performative) - engine.backend.size_margin
@@ -91,7 +92,7 @@ class OutgoingTransfer:
         delivery.id = delivery_id
         if not delivery.settled:
             session.outgoing[delivery_id] = delivery
-        delivery.link.queued -= 1
+        self.link.queued -= 1
 
     def _emit(self, session: EngineSession, part: bytes, *, more: bool) -> None:
         if session.batch_state is not None:
@@ -112,7 +113,7 @@ class OutgoingStream(OutgoingTransfer):
 
     __slots__ = ("_pending", "_last", "session", "waiting")
 
-    def __init__(self, link: Link, *, state: DeliveryState | None, settled: bool, context: Any) -> None:
+    def __init__(self, link: SenderLink, *, state: DeliveryState | None, settled: bool, context: Any) -> None:
         session = self.session = link.session
         if link.writing_stopped or session.writing_stopped:
             raise EngineStateError(f"the link {link.name!r} is detached")
@@ -120,7 +121,7 @@ class OutgoingStream(OutgoingTransfer):
             raise ValueError(f"no credit on the link {link.name!r}")
         delivery = Delivery(link, UNSENT, None, b"", settled, False, context)
         delivery.state = state
-        super().__init__(delivery)
+        super().__init__(link, delivery)
         link.credit -= 1
         link.queued += 1
         self._pending = b""
@@ -141,7 +142,7 @@ class OutgoingStream(OutgoingTransfer):
         self._last = last
         self.session.backlog.append(self)
         self.session.write_backlog()
-        self.waiting = self in self.session.backlog or self in self.delivery.link.held
+        self.waiting = self in self.session.backlog or self in self.link.held
         return not self.waiting
 
     def write(self, session: EngineSession) -> bool:
@@ -157,13 +158,13 @@ class OutgoingStream(OutgoingTransfer):
         self._pending = b""
         if self.waiting:
             self.waiting = False
-            session.engine.report((SENT, self.delivery.link, self.delivery))
+            session.engine.report((SENT, self.link, self.delivery))
         return True
 
     def abort(self) -> None:
         """Abort the delivery, unless its last part has been written (Part 2, 2.6.14)."""
         session, delivery = self.session, self.delivery
-        link = delivery.link
+        link = self.link
         if delivery.aborted or link.writing_stopped or session.writing_stopped or (self._last and not self.waiting):
             return
         delivery.aborted = True

@@ -35,7 +35,7 @@ from jmsish.codec.states import (
 from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.engine import events
 from jmsish.engine.delivery import Delivery
-from jmsish.engine.link import Link
+from jmsish.engine.link import Link, ReceiverLink
 from jmsish.engine.session import EngineSession
 
 _CHECKS_PER_TIMEOUT: Final = 10
@@ -77,7 +77,7 @@ class EmulatedControlLink(ControlLink):
 
     __slots__ = ("_emulation",)
 
-    def __init__(self, connection: EmulatedConnection, link: Link) -> None:
+    def __init__(self, connection: EmulatedConnection, link: ReceiverLink) -> None:
         host: ServerConnection = connection
         super().__init__(host, link)
         self._emulation = emulation = connection.emulation
@@ -141,7 +141,7 @@ class EmulatedConnection(ServerConnection):
                 raise Rejection(NOT_IMPLEMENTED, "Transactions not supported")
             if isinstance(terminus, (Source, Target)):
                 self._check_terminus(terminus)
-            self.emulation.check_extensions(link.remote_properties or ())
+            self.emulation.check_extensions(link.remote.properties or ())
             if isinstance(terminus, Source):
                 for name, value in (terminus.filter or {}).items():
                     self.emulation.check_extensions((name, getattr(value, "descriptor", "")))
@@ -174,9 +174,8 @@ class EmulatedConnection(ServerConnection):
     def _drop_ignored_settings(self, link: Link) -> None:
         """Remove from the peer's attach whatever the emulated broker ignores."""
         emulation = self.emulation
-        link.remote_desired_capabilities = tuple(
-            name for name in link.remote_desired_capabilities if name in emulation.link_capabilities
-        )
+        known = tuple(name for name in link.remote.desired_capabilities if name in emulation.link_capabilities)
+        link.remote = replace(link.remote, desired_capabilities=known)
         source = link.remote_source
         if not link.is_sender or not isinstance(source, Source):
             return
@@ -185,7 +184,7 @@ class EmulatedConnection(ServerConnection):
             source = replace(source, capabilities=capabilities)
         if not emulation.browsing and source.distribution_mode == "copy":
             source = replace(source, distribution_mode=None)
-        link.remote_source = source
+        link.remote = replace(link.remote, source=source)
 
     # --- incoming messages
 

@@ -159,7 +159,7 @@ class RabbitMQConnection(EmulatedConnection):
     def request_node(self, address: str | None) -> ManagementNode | None:
         if address != "/management":
             return super().request_node(address)
-        if self._nodes.attaching is not None and not (self._nodes.attaching.remote_properties or {}).get("paired"):
+        if self._nodes.attaching is not None and not (self._nodes.attaching.remote.properties or {}).get("paired"):
             raise self.emulation.unsupported("the management address '/management' without a link pair")
         return RabbitMQManagement(self.broker, self._nodes, self._nodes.managed_exchanges)
 
@@ -254,8 +254,8 @@ class RabbitMQ3Connection(EmulatedConnection):
 
     def _drop_ignored_settings(self, link: Link) -> None:
         super()._drop_ignored_settings(link)
-        if link.is_sender and isinstance(link.remote_source, Source) and link.remote_snd_settle_mode != _SETTLED:
-            link.remote_source = replace(link.remote_source, default_outcome=RELEASED)
+        if link.is_sender and isinstance(link.remote_source, Source) and link.remote.snd_settle_mode != _SETTLED:
+            link.remote = replace(link.remote, source=replace(link.remote_source, default_outcome=RELEASED))
 
     def read_filters(self, requested: Mapping[Any, Any] | None) -> Filters:
         """Echo every filter in the attach response, as if it were in effect, but apply none."""

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Any, Final
 from uuid import uuid4
@@ -244,7 +245,7 @@ class ServiceBusConnection(EmulatedConnection):
         super()._drop_ignored_settings(link)
         if not link.is_sender:
             # The SDK's sender requests "settle second", but then waits for the broker to settle first.
-            link.remote_rcv_settle_mode = _SETTLE_FIRST
+            link.remote = replace(link.remote, rcv_settle_mode=_SETTLE_FIRST)
 
     def _accept_message(self, handler: IncomingLink, delivery: Delivery) -> None:
         batch = data_sections(delivery.payload) if delivery.message_format == _BATCH_FORMAT else []

@@ -49,7 +49,7 @@ from jmsish.profiles.profile import MESSAGE_COUNT
 from jmsish.types import Symbol
 lazy from jmsish.broker.links.interfaces import LinkHost, RequestNode
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import Link, ReceiverLink, SenderLink
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -218,8 +218,8 @@ def answer_attach(connection: LinkHost, link: Link) -> LinkHandler | None:
         return waiting
 
 
-def _attach_control(connection: LinkHost, link: Link) -> ControlLink:
-    if link.remote_unsettled:
+def _attach_control(connection: LinkHost, link: ReceiverLink) -> ControlLink:
+    if link.remote.unsettled:
         # "The control link cannot be resumed" (AMQP 4.1).
         raise Rejection(NOT_IMPLEMENTED, "a link to the coordinator cannot be resumed", {"field": "unsettled"})
     control = connection.control_link_class(connection, link)
@@ -230,7 +230,7 @@ def _attach_control(connection: LinkHost, link: Link) -> ControlLink:
 # --- the peer receives
 
 
-def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupLink:
+def _attach_outgoing(connection: LinkHost, link: SenderLink) -> OutgoingLink | LookupLink:
     source = link.remote_source
     if source is None:
         return _look_up(connection, link)
@@ -258,8 +258,8 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
         filters = filters.for_queue()
     check_selector_quota(connection.selector_size, filters.size)
     granted = _granted_source(connection, source, filters, resolved)
-    link.snd_settle_mode = link.remote_snd_settle_mode
-    link.rcv_settle_mode = link.remote_rcv_settle_mode
+    link.snd_settle_mode = link.remote.snd_settle_mode
+    link.rcv_settle_mode = link.remote.rcv_settle_mode
     if isinstance(node, Topic):
         spec = SubscriptionSpec(node.exchange, bindings, filters.selector, filters.no_local)
         subscription = _subscribe(connection, link, granted, spec, filters)
@@ -275,7 +275,9 @@ def _attach_outgoing(connection: LinkHost, link: Link) -> OutgoingLink | LookupL
     return consumer
 
 
-def _attach_to_queue(connection: LinkHost, link: Link, queue: Queue, copies: bool, filters: Filters) -> OutgoingLink:
+def _attach_to_queue(
+    connection: LinkHost, link: SenderLink, queue: Queue, copies: bool, filters: Filters
+) -> OutgoingLink:
     """Create a consumer, or a browser if ``copies`` is true, for a queue addressed by name."""
     subscription = _check_reader(connection, queue, copies)
     consumer = _create_consumer(connection, link, queue, copies=copies, selects=filters.selects)
@@ -284,7 +286,7 @@ def _attach_to_queue(connection: LinkHost, link: Link, queue: Queue, copies: boo
 
 
 def _attach_responses(
-    connection: LinkHost, link: Link, source: Source, request_node: RequestNode[LinkHost]
+    connection: LinkHost, link: SenderLink, source: Source, request_node: RequestNode[LinkHost]
 ) -> OutgoingLink:
     """Attach a link for the responses of a built-in request node, such as ``$management``.
 
@@ -295,15 +297,15 @@ def _attach_responses(
         connection.temporaries.release(previous[0])  # the link is reused for another purpose
     queue = connection.broker.nodes.create_unlisted(connection)
     request_node.add_reply_link(connection, link, queue)
-    link.snd_settle_mode = link.remote_snd_settle_mode
-    link.rcv_settle_mode = link.remote_rcv_settle_mode
+    link.snd_settle_mode = link.remote.snd_settle_mode
+    link.rcv_settle_mode = link.remote.rcv_settle_mode
     consumer = ResponseLink(connection, link, queue, copies=False, number=connection.broker.next_number())
     link.attach(source=replace(source, filter=None, distribution_mode="move", outcomes=source.outcomes or OUTCOMES))
     return consumer
 
 
 def _create_consumer(
-    connection: LinkHost, link: Link, queue: Queue, *, copies: bool = False, selects: MessageFilter | None = None
+    connection: LinkHost, link: SenderLink, queue: Queue, *, copies: bool = False, selects: MessageFilter | None = None
 ) -> OutgoingLink:
     return connection.outgoing_link_class(
         connection, link, queue, copies=copies, number=connection.broker.next_number(), selects=selects,
@@ -326,9 +328,9 @@ def _check_reader(connection: LinkHost, queue: Queue, copies: bool) -> Subscript
     return subscription
 
 
-def _priority_of(link: Link) -> int:
+def _priority_of(link: SenderLink) -> int:
     """Return the consumer priority from the link properties. Higher values are served first; the default is 0."""
-    properties = link.remote_properties or {}
+    properties = link.remote.properties or {}
     for name in PRIORITY_PROPERTIES:
         value = properties.get(name)
         if isinstance(value, int) and not isinstance(value, bool):
@@ -337,7 +339,7 @@ def _priority_of(link: Link) -> int:
 
 
 def _subscribe(
-    connection: LinkHost, link: Link, source: Source, spec: SubscriptionSpec, filters: Filters
+    connection: LinkHost, link: SenderLink, source: Source, spec: SubscriptionSpec, filters: Filters
 ) -> Subscription:
     exchange = spec.exchange
     if exchange.owner is not None and exchange.owner is not connection:
@@ -365,10 +367,10 @@ def _granted_source(connection: LinkHost, source: Source, filters: Filters, reso
     )
 
 
-def _look_up(connection: LinkHost, link: Link) -> LookupLink:
+def _look_up(connection: LinkHost, link: SenderLink) -> LookupLink:
     """Answer an attach without a source, which JMS clients use to look up a subscription and unsubscribe."""
     subscriptions = connection.broker.nodes.subscriptions
-    subscription = subscriptions.find(link.name, connection.container_id, link.remote_desired_capabilities)
+    subscription = subscriptions.find(link.name, connection.container_id, link.remote.desired_capabilities)
     if subscription is None:
         raise Rejection(NOT_FOUND, f"there is no subscription {link.name.partition('|')[0]!r}")
     check_source(connection, subscription.source)
@@ -405,7 +407,7 @@ def _is_standard(descriptor: object) -> bool:
 # --- the peer sends
 
 
-def _attach_incoming(connection: LinkHost, link: Link) -> IncomingLink:
+def _attach_incoming(connection: LinkHost, link: ReceiverLink) -> IncomingLink:
     target = link.remote_target
     if not isinstance(target, Target):
         raise Rejection(INVALID_FIELD, "a sender needs a target", {"field": "target"})
@@ -417,8 +419,8 @@ def _attach_incoming(connection: LinkHost, link: Link) -> IncomingLink:
         check_target(connection, target)
     resolved = _ResolvedTerminus() if request_node is not None else _resolve(connection, link, target, "target")
     node, created = resolved.node, resolved.created_node
-    link.snd_settle_mode = link.remote_snd_settle_mode
-    link.rcv_settle_mode = link.remote_rcv_settle_mode
+    link.snd_settle_mode = link.remote.snd_settle_mode
+    link.rcv_settle_mode = link.remote.rcv_settle_mode
     queue, topic = (None, node) if isinstance(node, Topic) else (node, None)
     incoming = connection.incoming_link_class(connection, link, queue, topic)
     incoming.created_node = created
@@ -521,4 +523,4 @@ def _unroutable_capabilities(link: IncomingLink) -> Container[str]:
 
 
 def _offered_capabilities(link: Link) -> tuple[str, ...]:
-    return tuple(name for name in link.remote_desired_capabilities if name in LINK_CAPABILITIES)
+    return tuple(name for name in link.remote.desired_capabilities if name in LINK_CAPABILITIES)

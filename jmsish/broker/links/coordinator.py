@@ -17,7 +17,7 @@ from jmsish.codec.termini import Coordinator, Source, Target
 from jmsish.codec.transactions import Declare, Discharge, decode_control
 lazy from jmsish.broker.links.interfaces import LinkHost
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import ReceiverLink
 
 CAPABILITIES: Final = ("amqp:local-transactions", "amqp:multi-txns-per-ssn", "amqp:multi-ssns-per-txn")
 _CREDIT: Final = 1000
@@ -43,7 +43,7 @@ class ControlLink:
         "_transactions", "capabilities", "credit", "ended",
     )  # fmt: skip
 
-    def __init__(self, connection: LinkHost, link: Link) -> None:
+    def __init__(self, connection: LinkHost, link: ReceiverLink) -> None:
         self._connection = connection
         self._link = link
         self._transactions: dict[bytes, Transaction] = {}
@@ -66,7 +66,7 @@ class ControlLink:
     def attach(self) -> None:
         """Answer the attach with all of the coordinator's capabilities, regardless of those requested."""
         link = self._link
-        link.rcv_settle_mode = link.remote_rcv_settle_mode
+        link.rcv_settle_mode = link.remote.rcv_settle_mode
         link.attach(source=link.remote_source, target=self._granted_target())
         link.flow(self.credit)
 

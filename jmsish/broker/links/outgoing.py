@@ -37,7 +37,7 @@ lazy from jmsish.broker.exchanges.exchange import Exchange
 lazy from jmsish.broker.links.interfaces import LinkHost
 lazy from jmsish.broker.nodes.subscriptions import Subscription
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import Link, SenderLink
 lazy from jmsish.engine.session import EngineSession
 
 FRAME_OVERHEAD = 64
@@ -58,7 +58,7 @@ class OutgoingLink(Consumer):
     def __init__(
         self,
         connection: LinkHost,
-        link: Link,
+        link: SenderLink,
         queue: Queue,
         *,
         copies: bool,
@@ -66,7 +66,7 @@ class OutgoingLink(Consumer):
         selects: MessageFilter | None = None,
         priority: int = 0,
     ) -> None:
-        self._max_size = link.remote_max_message_size or maxsize
+        self._max_size = link.remote.max_message_size or maxsize
         predicate = _with_size_limit(self._max_size, selects)
         super().__init__(number, queue, copies=copies, selects=predicate, priority=priority)
         self.session = link.session

@@ -29,7 +29,7 @@ from jmsish.codec.conditions import CONNECTION_FORCED, MESSAGE_SIZE_EXCEEDED
 from jmsish.codec.states import AmqpError
 from jmsish.types import Symbol, ULong
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import ReceiverLink
 
 _log = logging.getLogger("jmsish.broker")
 
@@ -52,7 +52,7 @@ class OversizeTracker:
         The time is None until the next call of `tick`, which supplies the clock.
         """
 
-    def begun(self, connection: PolicySubject, link: Link, delivery: Delivery) -> None:
+    def begun(self, connection: PolicySubject, link: ReceiverLink, delivery: Delivery) -> None:
         """Handle a delivery that has just exceeded the limit."""
         if _is_gone(link):
             return
@@ -69,7 +69,7 @@ class OversizeTracker:
         else:
             self._discarding[delivery] = None
 
-    def ended(self, connection: PolicySubject, link: Link, delivery: Delivery) -> None:
+    def ended(self, connection: PolicySubject, link: ReceiverLink, delivery: Delivery) -> None:
         """Handle an oversize delivery that has ended, or of which more than 64 MiB have been discarded."""
         self._discarding.pop(delivery, None)
         if _is_gone(link):
@@ -82,20 +82,22 @@ class OversizeTracker:
     def tick(self, connection: PolicySubject, now: float) -> float | None:
         """Reject overdue deliveries and return the next deadline, in monotonic seconds."""
         for delivery, due in list(self._discarding.items()):
-            if _is_gone(delivery.link):
+            link = delivery.link
+            assert not link.is_sender
+            if _is_gone(link):
                 del self._discarding[delivery]
             elif due is None:
                 self._discarding[delivery] = now + DISCARD_TIMEOUT
             elif due <= now:
                 del self._discarding[delivery]
-                _refuse(connection, delivery.link, delivery)
+                _refuse(connection, link, delivery)
         return min((due for due in self._discarding.values() if due is not None), default=None)
 
     def __bool__(self) -> bool:
         return bool(self._discarding)
 
 
-def _refuse(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
+def _refuse(connection: PolicySubject, link: ReceiverLink, delivery: Delivery) -> None:
     """Reject the delivery and close its link."""
     info = {Symbol("max-message-size"): ULong(link.max_message_size)}
     error = AmqpError(MESSAGE_SIZE_EXCEEDED, DESCRIPTION, info)
@@ -104,12 +106,12 @@ def _refuse(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
     connection.schedule_output()
 
 
-def _close(connection: PolicySubject, link: Link, delivery: Delivery) -> None:
+def _close(connection: PolicySubject, link: ReceiverLink, delivery: Delivery) -> None:
     _refuse(connection, link, delivery)
     connection.close(AmqpError(CONNECTION_FORCED, DESCRIPTION))
 
 
-def _is_gone(link: Link) -> bool:
+def _is_gone(link: ReceiverLink) -> bool:
     """Return whether the link has no handler (``link.context``) left that could reject the delivery.
 
     This tests the handler, not the link: the engine may already have read a detach that the broker has yet to handle.

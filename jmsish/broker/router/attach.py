@@ -26,7 +26,7 @@ from jmsish.broker.router.relay import RelayIn
 from jmsish.codec.conditions import INVALID_FIELD, NOT_FOUND, NOT_IMPLEMENTED
 from jmsish.codec.termini import Coordinator, Source, Target
 lazy from jmsish.broker.router.connection import RouterConnection
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import Link, ReceiverLink, SenderLink
 
 
 def accept_link(connection: RouterConnection, link: Link) -> Egress | Ingress | ControlReceiver | RelayIn:
@@ -75,7 +75,7 @@ def _relay_lookup(connection: RouterConnection, link: Link) -> Egress | RelayIn 
     return None if broker_id is None else connection.node.link_routes.relay(connection, link, "", broker_id)
 
 
-def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
+def _attach_egress(connection: RouterConnection, link: SenderLink) -> Egress:
     source = link.remote_source
     if not isinstance(source, Source):
         raise Rejection(INVALID_FIELD, "a receiving link requires a source", {"field": "source"})
@@ -89,7 +89,7 @@ def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
         text = f"cannot browse or durably subscribe to {name!r}: a router keeps no messages; use a link route"
         raise Rejection(NOT_IMPLEMENTED, text)
     granted = replace(source, address=name, filter=None, outcomes=OUTCOMES, distribution_mode="move")
-    link.snd_settle_mode = link.remote_snd_settle_mode
+    link.snd_settle_mode = link.remote.snd_settle_mode
     address = connection.node.address(name, is_multicast=TOPIC in source.capabilities)
     link.attach(source=granted)
     egress = Egress(connection, link, address, is_local=True)
@@ -97,7 +97,7 @@ def _attach_egress(connection: RouterConnection, link: Link) -> Egress:
     return egress
 
 
-def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | ControlReceiver:
+def _attach_ingress(connection: RouterConnection, link: ReceiverLink) -> Ingress | ControlReceiver:
     target = link.remote_target
     if isinstance(target, Coordinator):
         raise Rejection(NOT_IMPLEMENTED, "transactions require a link route to a broker, and none is configured")
@@ -108,7 +108,7 @@ def _attach_ingress(connection: RouterConnection, link: Link) -> Ingress | Contr
             raise Rejection(NOT_IMPLEMENTED, "a neighbour may attach only one control link")
         connection.control_receiver = ControlReceiver(connection, link, connection.apply_update)
         return connection.control_receiver
-    link.snd_settle_mode = link.remote_snd_settle_mode
+    link.snd_settle_mode = link.remote.snd_settle_mode
     if _is_management(connection, target, connection.permissions.targets):
         return RequestLink(connection, link)
     link.stream_threshold = STREAM_THRESHOLD

@@ -56,7 +56,7 @@ lazy from jmsish.broker.router.management import ResponseRoute
 lazy from jmsish.broker.router.node import RouterNode
 lazy from jmsish.engine.connection import Engine
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import Link, ReceiverLink
 lazy from jmsish.engine.session import EngineSession
 
 FOREIGN_WINDOW: Final = 40
@@ -529,7 +529,7 @@ class RouterConnection(BaseConnection):
         if isinstance(link.context, Egress):
             link.context.sent(delivery)
 
-    def _aborted(self, link: Link, delivery: Delivery) -> None:
+    def _aborted(self, link: ReceiverLink, delivery: Delivery) -> None:
         if delivery.oversize:
             self._oversize.ended(self, link, delivery)
         elif isinstance(link.context, IncomingEndpoint) and not link.context.ended:
@@ -552,7 +552,7 @@ class RouterConnection(BaseConnection):
     def _failed(self, error: AmqpError) -> None:
         self.end(str(error))
 
-    def _oversize_begun(self, link: Link, delivery: Delivery) -> None:
+    def _oversize_begun(self, link: ReceiverLink, delivery: Delivery) -> None:
         endpoint = link.context
         if endpoint is None or endpoint.ended:
             self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)

@@ -18,7 +18,7 @@ from jmsish.codec.termini import Source, Target
 from jmsish.types import Described, UInt
 lazy from jmsish.broker.router.interfaces import RouterLinkHost
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import ReceiverLink
 lazy from jmsish.engine.session import EngineSession
 
 CONTROL: Final = "$router"
@@ -142,7 +142,7 @@ class ControlReceiver:
 
     __slots__ = ("_number", "_on_update", "connection", "link", "ended")
 
-    def __init__(self, connection: RouterLinkHost, link: Link, on_update: Callable[[Update], None]) -> None:
+    def __init__(self, connection: RouterLinkHost, link: ReceiverLink, on_update: Callable[[Update], None]) -> None:
         self._on_update = on_update
         self.connection = connection
         self.link = link

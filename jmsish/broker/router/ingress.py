@@ -33,7 +33,7 @@ from jmsish.engine.incoming_stream import IncomingStream
 lazy from jmsish.broker.router.address import Address
 lazy from jmsish.broker.router.interfaces import RouterLinkHost
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import ReceiverLink
 
 WINDOW = 250
 """Maximum number of waiting or unsettled messages per link."""
@@ -263,7 +263,7 @@ class IncomingEndpoint:
 
     __slots__ = ("_checks_user_id", "connection", "ended", "link", "partial")
 
-    def __init__(self, connection: RouterLinkHost, link: Link) -> None:
+    def __init__(self, connection: RouterLinkHost, link: ReceiverLink) -> None:
         self.connection = connection
         self.link = link
         self.ended = False
@@ -316,7 +316,7 @@ class Ingress(IncomingEndpoint):
 
     __slots__ = ("_branches", "_credit", "_fixed_branch", "_unchecked_branch", "_window", "in_flight")
 
-    def __init__(self, connection: RouterLinkHost, link: Link, address: Address | None) -> None:
+    def __init__(self, connection: RouterLinkHost, link: ReceiverLink, address: Address | None) -> None:
         super().__init__(connection, link)
         self.in_flight = 0
         self._credit = NO_CREDIT

@@ -26,7 +26,7 @@ from jmsish.codec.states import ACCEPTED, AmqpError, DeliveryState
 from jmsish.codec.termini import Source
 from jmsish.engine.delivery import UNSENT, Delivery
 lazy from jmsish.broker.router.connection import RouterConnection
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import ReceiverLink, SenderLink
 
 REQUEST_LIMIT: Final = 1 << 20
 """Maximum size of a request, in bytes. Requests are not streamed."""
@@ -38,7 +38,7 @@ class RequestLink(Ingress):
 
     __slots__ = ()
 
-    def __init__(self, connection: RouterConnection, link: Link) -> None:
+    def __init__(self, connection: RouterConnection, link: ReceiverLink) -> None:
         limit = connection.max_message_size
         link.attach(max_message_size=min(limit, REQUEST_LIMIT) if limit else REQUEST_LIMIT)
         super().__init__(connection, link, None)
@@ -131,7 +131,7 @@ class ResponseRoute:
 
     __slots__ = ("_connection", "_reply_to", "egress")
 
-    def __init__(self, connection: RouterConnection, link: Link) -> None:
+    def __init__(self, connection: RouterConnection, link: SenderLink) -> None:
         self._connection = connection
         self._reply_to = str(getattr(link.remote_target, "address", None) or "")
         self.egress: Egress | None = Egress(connection, link, self, is_local=True)
@@ -152,9 +152,9 @@ class ResponseRoute:
         self.egress = None
 
 
-def attach_response_link(connection: RouterConnection, link: Link) -> Egress:
+def attach_response_link(connection: RouterConnection, link: SenderLink) -> Egress:
     """Accept a link that receives from the management node."""
-    link.snd_settle_mode = link.remote_snd_settle_mode
+    link.snd_settle_mode = link.remote.snd_settle_mode
     source = link.remote_source
     assert isinstance(source, Source)
     link.attach(source=replace(source, filter=None, distribution_mode="move"))

@@ -20,7 +20,7 @@ lazy from jmsish.broker.router.egress import Egress
 lazy from jmsish.broker.router.forwarding import ForwardedMessage
 lazy from jmsish.codec.states import DeliveryState
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import ReceiverLink
 
 
 class Transit:
@@ -28,7 +28,7 @@ class Transit:
 
     __slots__ = ("_link", "out", "waiting")
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: ReceiverLink) -> None:
         self._link = link
         self.out: Egress | None = None
         """The outgoing link, or None until it exists."""

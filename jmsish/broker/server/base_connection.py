@@ -25,7 +25,7 @@ from jmsish.codec.frames import MIN_MAX_FRAME_SIZE
 from jmsish.codec.states import AmqpError
 from jmsish.engine.cleanup import DeferredCleanup
 from jmsish.engine.connection import Engine
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink, SenderLink
 from jmsish.engine.session import EngineSession
 from jmsish.types import Symbol
 lazy from jmsish.engine.delivery import Delivery
@@ -66,7 +66,7 @@ class ConnectionOwner(PolicyContext, SecurityContext, Protocol):
 class ClosedLink(Protocol):
     """The handler of a closed link whose receiver may still settle deliveries."""
 
-    link: Link
+    link: SenderLink
 
     def abandon_unsettled(self) -> None: ...
 
@@ -325,7 +325,7 @@ class BaseConnection:
         self._is_authenticated = True
         self.identity = identity
 
-    def _oversize_ended(self, link: Link, delivery: Delivery) -> None:
+    def _oversize_ended(self, link: ReceiverLink, delivery: Delivery) -> None:
         self._oversize.ended(self, link, delivery)
 
 

@@ -41,7 +41,7 @@ lazy from jmsish.broker.server.broker import Broker
 lazy from jmsish.codec.performatives import Open
 lazy from jmsish.engine.connection import Engine
 lazy from jmsish.engine.delivery import Delivery
-lazy from jmsish.engine.link import Link
+lazy from jmsish.engine.link import Link, ReceiverLink
 lazy from jmsish.engine.session import EngineSession
 
 DISPOSITION_BATCH: Final = 1000
@@ -410,7 +410,7 @@ class ServerConnection(BaseConnection):
             link.session.forget(delivery)
             self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
 
-    def _aborted(self, link: Link, delivery: Delivery) -> None:
+    def _aborted(self, link: ReceiverLink, delivery: Delivery) -> None:
         """Restore the credit of an aborted delivery. It has no outcome and is in no transaction (AMQP 2.7.5)."""
         if delivery.oversize:
             self._oversize.ended(self, link, delivery)
@@ -460,7 +460,7 @@ class ServerConnection(BaseConnection):
     def _failed(self, error: AmqpError) -> None:
         self.end()
 
-    def _oversize_begun(self, link: Link, delivery: Delivery) -> None:
+    def _oversize_begun(self, link: ReceiverLink, delivery: Delivery) -> None:
         if link.context is None or link.context.ended:
             self.record_dropped(link.session, f"the link {link.name!r}", delivery.remote_state)
         self._oversize.begun(self, link, delivery)

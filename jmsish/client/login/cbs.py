@@ -24,7 +24,7 @@ from jmsish.codec.message.sections import APPLICATION_PROPERTIES, PROPERTIES
 from jmsish.codec.states import ACCEPTED, AmqpError
 from jmsish.codec.termini import Source, Target
 from jmsish.engine.delivery import Delivery
-from jmsish.engine.link import Link
+from jmsish.engine.link import Link, ReceiverLink, SenderLink
 from jmsish.errors import ConnectionLostError, JMSError, JMSSecurityError
 from jmsish.message.fields import AMQP_VALUE, CORRELATION_ID
 from jmsish.profiles.shared_access import token_expiry, token_type
@@ -77,7 +77,7 @@ class CbsClient:
         self._unsent: list[bytes] = []
         self._request_numbers = count(1)
         self._reply_address = ""
-        self._links: tuple[_CbsLink, _CbsLink] | None = None  # The sender and the receiver.
+        self._links: tuple[_CbsLink[SenderLink], _CbsLink[ReceiverLink]] | None = None  # The sender and the receiver.
 
     def authorise(self, address: str | None) -> Procedure[None]:
         """Present a token for `address` if necessary. Raise `JMSSecurityError` if the broker rejects it."""
@@ -113,7 +113,7 @@ class CbsClient:
             self._put_token(audience).add_done_callback(_log_failed_renewal)
         return min([*deadlines, *self._renew_at.values()], default=None)
 
-    def _attach(self) -> tuple[_CbsLink, _CbsLink]:
+    def _attach(self) -> tuple[_CbsLink[SenderLink], _CbsLink[ReceiverLink]]:
         owner = self._connection.connection_session
         session = owner.begin()
         name = self._reply_address = self._connection.unique_name("cbs")
@@ -194,17 +194,17 @@ class CbsClient:
             fail(response, error)
 
 
-class _CbsLink(ControlLink):
+class _CbsLink[L: Link = Link](ControlLink[L]):
     """The request link or the response link."""
 
-    def __init__(self, client: CbsClient, session: ConnectionSession, link: Link) -> None:
+    def __init__(self, client: CbsClient, session: ConnectionSession, link: L) -> None:
         super().__init__(session, link, "token node")
         self._client = client
 
     def on_credit(self) -> None:
         self._client.flush()
 
-    def on_delivery(self, delivery: Delivery) -> None:
+    def on_delivery(self: _CbsLink[ReceiverLink], delivery: Delivery) -> None:
         self.link.session.disposition(delivery, ACCEPTED, True)
         if self.link.attached and self.link.credit < _RESPONSE_CREDIT // 2:
             self.link.flow(_RESPONSE_CREDIT)

@@ -29,7 +29,7 @@ from jmsish.codec.states import RELEASED
 from jmsish.codec.termini import Source, Target
 from jmsish.destination import Destination, Topic, name_on_wire, wire_name
 from jmsish.engine.delivery import Delivery
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink
 from jmsish.errors import InvalidDestinationError, JMSError, JMSSecurityError, UnsupportedFeatureError
 from jmsish.profiles.profile import DURABLE, MESSAGE_COUNT
 
@@ -47,10 +47,10 @@ class StoredSubscription(NamedTuple):
     """Checked only if the subscription is not the expected one."""
 
 
-class _Probe(ControlLink):
+class _Probe(ControlLink[ReceiverLink]):
     """A link that can fetch a message, and releases it at once."""
 
-    def __init__(self, session: ConnectionSession, link: Link, label: str) -> None:
+    def __init__(self, session: ConnectionSession, link: ReceiverLink, label: str) -> None:
         super().__init__(session, link, label)
         self._drain = LinkDrain(session.connection)
         self._has_message = False
@@ -109,7 +109,7 @@ def look_up_subscription(
         raise UnsupportedFeatureError(str(error)) from error
     source = probe.link.remote_source
     assert isinstance(source, Source)
-    count = (probe.link.remote_properties or {}).get(MESSAGE_COUNT)
+    count = (probe.link.remote.properties or {}).get(MESSAGE_COUNT)
     yield from probe.leave()
     stored_topic: Destination | None = Topic(name_on_wire(str(source.address), Topic.kind_byte, connection.prefixes))
     names_queue = profile.name == "artemis" and not source.outcomes

@@ -176,7 +176,7 @@ def test_disconnect_with_pending_replies(net: Network) -> None:
 def test_request_size_limit(net: Network) -> None:
     peer = net.connect("EA1")
     sender = peer.sender("$management")
-    assert sender.link.remote_max_message_size == REQUEST_LIMIT
+    assert sender.link.remote.max_message_size == REQUEST_LIMIT
     (outcome,) = sender.send_payload(b"x" * (REQUEST_LIMIT + 1))
     assert isinstance(outcome, Rejected) and outcome.error is not None
     assert outcome.error.condition == "amqp:link:message-size-exceeded"
@@ -362,7 +362,7 @@ def test_admin_can_change_policy_and_close_connections() -> None:
     assert admin.rows("policy")[0]["max_message_size"] == 10
     other = network.connect("INT.A")
     sender = other.sender("orders")
-    assert sender.link.remote_max_message_size == 10
+    assert sender.link.remote.max_message_size == 10
     (victim,) = [row for row in admin.rows("connection") if row["container_id"] == "peer-1"]
     assert admin.call("DELETE", "connection", name=victim["name"])[0] == 204
     assert other.closed and other.closed[0] is not None and other.closed[0].condition == "amqp:connection:forced"

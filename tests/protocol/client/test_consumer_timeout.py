@@ -32,7 +32,7 @@ class TimingPeer(Peer):
 
     def advance(self, seconds):
         self._now += seconds
-        timeout = (self.links[0].remote_properties or {}).get(PROPERTY, 1_800_000) / 1000
+        timeout = (self.links[0].remote.properties or {}).get(PROPERTY, 1_800_000) / 1000
         for sent_at, payload, delivery in self._sent:
             if delivery.remote_state is None and delivery.state is None and sent_at + timeout <= self._now:
                 delivery.link.session.disposition(delivery, RELEASED, False)
@@ -71,7 +71,7 @@ def test_timeout_is_sent_in_milliseconds_beside_the_priority(options, millisecon
     peer = TimingPeer(**options)
     session = peer.session(AcknowledgeMode.AUTO)
     peer.run(session.add_consumer(ClientConsumer(session, Queue("q"), prefetch=0, priority=7)))
-    properties = peer.links[0].remote_properties
+    properties = peer.links[0].remote.properties
     assert properties == {PROPERTY: milliseconds, "priority": 7}
     assert type(properties[PROPERTY]) is UInt
 
@@ -80,4 +80,4 @@ def test_timeout_is_sent_in_milliseconds_beside_the_priority(options, millisecon
 def test_other_brokers_get_no_timeout(profile):
     peer = Peer(profile=profile)
     peer.consumer(peer.session(AcknowledgeMode.AUTO))
-    assert not peer.links[0].remote_properties
+    assert not peer.links[0].remote.properties

@@ -7,7 +7,7 @@ from jmsish import AcknowledgeMode, OperationTimeoutError
 from jmsish.codec.message import ReceivedMessage
 from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Target
-from jmsish.engine.link import Link
+from jmsish.engine.link import BaseLink
 from jmsish.testing import cut
 from tests.support.protocol.peer import Peer
 from tests.support.protocol.reconnecting_peer import ReconnectingPeer
@@ -25,7 +25,7 @@ class ClassicPeer(ReconnectingPeer):
 
     def _name_temporary_queue(self, link):
         if link.is_sender or not link.remote_target.dynamic:
-            Link.attach(link)
+            BaseLink.attach(link)
         else:
             link.attach(target=Target(address="temp-queue://probe", dynamic=True))
 

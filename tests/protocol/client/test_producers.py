@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import Future
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -494,7 +495,7 @@ def test_oversized_stream_leaves_the_producer_usable() -> None:
     peer = ProducerPeer()
     producer = peer.producer_for(peer.auto_session(), Queue("q"))
     assert producer.link is not None
-    producer.link.remote_max_message_size = 100
+    producer.link.remote = replace(producer.link.remote, max_message_size=100)
     stream = begin_stream(peer, producer, Future())
     stream.put(bytes(60), last=False)
     with pytest.raises(SendRejectedError) as caught:

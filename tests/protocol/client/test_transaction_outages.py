@@ -11,7 +11,7 @@ from jmsish.client.commit import commit, roll_back_nowait, rollback
 from jmsish.client.receive import receive
 from jmsish.codec.states import AmqpError
 from jmsish.codec.termini import Coordinator
-from jmsish.engine.link import Link
+from jmsish.engine.link import BaseLink
 from tests.support.protocol.peer import message
 from tests.support.protocol.producer_peer import set_session_window
 from tests.support.protocol.reconnecting_peer import ReconnectingPeer
@@ -193,7 +193,7 @@ def test_session_whose_control_link_was_interrupted_is_created_on_the_new_connec
     peer.answer_coordinator(lambda link: None)
 
     def reconnect():
-        peer.answer_coordinator(Link.attach)
+        peer.answer_coordinator(BaseLink.attach)
         peer.reconnect()
 
     assert play(peer, peer.core.create_session(jmsish.AcknowledgeMode.TRANSACTED), reconnect).is_ready
@@ -205,7 +205,7 @@ def test_restore_that_is_interrupted_at_the_control_link_starts_again_at_once():
     peer.answer_coordinator(lambda link: None)
 
     def cut_again():
-        peer.answer_coordinator(Link.attach)
+        peer.answer_coordinator(BaseLink.attach)
         peer.cut()
 
     play(peer, peer.core.reconnect(), cut_again)

@@ -13,7 +13,7 @@ from jmsish.client.receive import receive
 from jmsish.client.streamed_send import StreamedSend
 from jmsish.codec.states import ACCEPTED, AmqpError, Modified, Rejected
 from jmsish.codec.termini import Source, Target
-from jmsish.engine.link import Link
+from jmsish.engine.link import BaseLink, Link
 from jmsish.errors import (
     IllegalStateError,
     JMSError,
@@ -250,7 +250,7 @@ def test_temporary_queue_that_the_transaction_has_kept_is_gone_when_the_call_ret
     session = peer.session()
     peer.answer_attach = lambda link: link.attach(target=Target(address="replies"))
     queue = peer.run(peer.core.temporary.create(topic=False))
-    peer.answer_attach = Link.attach
+    peer.answer_attach = BaseLink.attach
     consumer = ClientConsumer(session, queue, prefetch=1)
     peer.run(session.add_consumer(consumer))
     peer.enqueue(1)

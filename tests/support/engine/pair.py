@@ -7,7 +7,7 @@ from typing import Any
 from jmsish.codec.termini import Source, Target
 from jmsish.engine import events
 from jmsish.engine.connection import Engine
-from jmsish.engine.link import Link
+from jmsish.engine.link import BaseLink, Link
 from jmsish.engine.selection import load_backend
 from jmsish.engine.session import EngineSession
 from tests.support.protocol.frames import AMQP_HEADER, RECEIVER, SENDER, Frame, read, trace, write
@@ -156,7 +156,7 @@ class RawPeer:
         [(_, link)] = expect(self.engine, events.ATTACHED)
         link.attach()
         self.read()
-        assert isinstance(link, Link)
+        assert isinstance(link, BaseLink)
         return link
 
 

@@ -25,7 +25,7 @@ from jmsish.codec.transactions import Declare, decode_control
 from jmsish.destination import Destination, Queue
 from jmsish.engine import events
 from jmsish.engine.connection import Engine
-from jmsish.engine.link import Link
+from jmsish.engine.link import BaseLink, Link
 from jmsish.engine.selection import load_backend
 from jmsish.errors import OperationTimeoutError
 from jmsish.modes import AcknowledgeMode
@@ -63,7 +63,7 @@ class Peer:
         self.answers_declares = True
         self.answer: Callable[[bool], Any] | None = lambda fail: ACCEPTED
         """Returns the outcome for a discharge. None sends no response."""
-        self.answer_attach: Callable[[Link], Any] = Link.attach
+        self.answer_attach: Callable[[Link], Any] = BaseLink.attach
         """Handles an attach. The default accepts it as requested."""
         self.answer_close: Callable[[Link], AmqpError | None] = lambda link: None
         """Returns the error for the response to a detach."""

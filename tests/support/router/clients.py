@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from threading import Condition
 from typing import Any
 
@@ -60,7 +61,7 @@ class Producer:
         self.raw = client.session.create_producer(destination)
         self.limit = self.raw.max_message_size
         if destination is not None:
-            self.raw._core.link.remote_max_message_size = 0
+            self.raw._core.link.remote = replace(self.raw._core.link.remote, max_message_size=0)
         self.outcomes: list[Any] = []
         self.sent = 0
         self._condition = Condition()

@@ -42,7 +42,7 @@ def test_open_transactions_count(world):
 
 def test_message_larger_than_the_budget_is_refused_early(world):
     sender = world.connect().sender()
-    assert sender.link.remote_max_message_size == 0
+    assert sender.link.remote.max_message_size == 0
     ((answer,),) = sender.send(BODY * 4)
     assert "limits.max_memory" in str(answer.error)
     assert sender.peer.sender().send(BODY) == [[ACCEPTED]]
@@ -50,7 +50,7 @@ def test_message_larger_than_the_budget_is_refused_early(world):
 
 def test_policy_limit_is_announced_even_above_the_budget():
     world = World({"policy": {"max_message_size": 50_000}}, available_memory=105_000)
-    assert world.connect().sender().link.remote_max_message_size == 50_000
+    assert world.connect().sender().link.remote.max_message_size == 50_000
 
 
 def test_subscribers_of_one_topic_share_its_messages(world):

@@ -46,16 +46,16 @@ def test_attach_fields_round_trip() -> None:
     assert other.is_sender and not other.attached and other.remote_attached
     assert other.remote_source == source and other.remote_target == target
     assert (other.snd_settle_mode, other.rcv_settle_mode) == (1, 1), "the answer echoes what was asked"
-    assert other.remote_properties == {"p": 7}
-    assert other.remote_offered_capabilities == ("o",) and other.remote_desired_capabilities == ("d", "e")
-    assert other.remote_max_message_size == 1 << 40
+    assert other.remote.properties == {"p": 7}
+    assert other.remote.offered_capabilities == ("o",) and other.remote.desired_capabilities == ("d", "e")
+    assert other.remote.max_message_size == 1 << 40
     other.snd_settle_mode = 0
     other.attach(offered_capabilities=("d",), max_message_size=1000, properties={"q": "r"})
     pair.pump()
     expect(pair.client, events.ATTACHED)
     assert link.remote_source == source and link.remote_target == target
-    assert link.remote_snd_settle_mode == 0 and link.remote_rcv_settle_mode == 1
-    assert link.remote_offered_capabilities == ("d",) and link.remote_max_message_size == 1000
+    assert link.remote.snd_settle_mode == 0 and link.remote.rcv_settle_mode == 1
+    assert link.remote.offered_capabilities == ("d",) and link.remote.max_message_size == 1000
     assert link.attached and link.remote_attached
 
 
@@ -383,8 +383,8 @@ def test_unsettled_map_is_kept_and_answered_empty() -> None:
     peer = RawPeer().open()
     peer.begin()
     link = peer.attach(role=SENDER, unsettled={b"tag": None}, incomplete_unsettled=True)
-    assert link.remote_unsettled == {b"tag": None} and link.incomplete_unsettled
+    assert link.remote.unsettled == {b"tag": None} and link.remote.incomplete_unsettled
     [attach] = [frame for frame in peer.frames if frame.name == "attach"]
     assert attach.unsettled == {}
     link = peer.attach(role=SENDER, handle=1, name="b", source=Raw(b"\x40"))
-    assert link.remote_unsettled is None and link.remote_source is None
+    assert link.remote.unsettled is None and link.remote_source is None

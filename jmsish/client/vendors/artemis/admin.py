@@ -24,7 +24,7 @@ from jmsish.client.vendors.artemis.settings import ArtemisSettings
 from jmsish.codec.conditions import UNAUTHORIZED_ACCESS
 from jmsish.codec.message import AMQP_VALUE, encode_message
 from jmsish.codec.termini import Source, Target
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink, SenderLink
 from jmsish.engine.session import EngineSession
 from jmsish.errors import InvalidDestinationError, JMSError, JMSSecurityError, UnsupportedFeatureError
 
@@ -74,7 +74,7 @@ class _OperationFailed(JMSError):
 class _Client(RequestClient):
     """Gets the responses on a temporary queue, which ends with its receiver."""
 
-    def attach(self, session: EngineSession, name: str) -> tuple[Link, Link]:
+    def attach(self, session: EngineSession, name: str) -> tuple[SenderLink, ReceiverLink]:
         source, target = Source(address=name, outcomes=OUTCOMES), Target(address=_ADDRESS, capabilities=("queue",))
         sender = session.sender(name, source=source, target=target)
         replies = Source(dynamic=True, expiry_policy="link-detach", capabilities=("temporary-queue",))
@@ -271,7 +271,7 @@ class ArtemisAdmin(QueueAdmin):
         """Return the result of a management operation."""
         action = f"call {operation} on {resource!r}"
 
-        def encode(request_id: str, receiver: Link) -> bytes:
+        def encode(request_id: str, receiver: ReceiverLink) -> bytes:
             assert isinstance(receiver.remote_source, Source)
             self.reply_address = receiver.remote_source.address
             return encode_message(

@@ -23,7 +23,7 @@ from jmsish.client.session import ClientSession
 from jmsish.client.vendors.artemis.peek import peek_first
 from jmsish.client.vendors.artemis.spare import SpareLinks
 from jmsish.client.vendors.artemis.stranding import fetch_until
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink
 
 # These are chosen, not measured. Shorter times free a message sooner, but meet a new one more often.
 _QUIET_SECONDS = 0.5
@@ -54,7 +54,7 @@ class Rescue:
     def __init__(self, session: ClientSession, spares: SpareLinks) -> None:
         self._session = session
         self._spares = spares
-        self._timers: dict[Link, _Timer] = {}
+        self._timers: dict[ReceiverLink, _Timer] = {}
 
     def on_tick(self) -> None:
         session, earlier = self._session, self._timers

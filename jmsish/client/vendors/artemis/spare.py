@@ -8,7 +8,7 @@ from jmsish.client.consumer import ClientConsumer
 from jmsish.client.operations import Interrupted, Procedure
 from jmsish.codec import DecodeError
 from jmsish.codec.message import GROUP_ID, peek_properties
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink
 from jmsish.errors import JMSError
 
 _LOWEST_PRIORITY = 1 - 2**31
@@ -88,7 +88,7 @@ class SpareLinks:
             spare.abandon()
 
 
-def replace_link(consumer: ClientConsumer, link: Link, deadline: float | None) -> Procedure[None]:
+def replace_link(consumer: ClientConsumer, link: ReceiverLink, deadline: float | None) -> Procedure[None]:
     """Return a consumer's unread messages by a detach, and attach another link.
 
     A spare link bridges the gap, in which a queue with ``purge-on-no-consumers`` would delete its messages.

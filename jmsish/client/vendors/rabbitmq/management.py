@@ -19,7 +19,7 @@ from jmsish.codec import encode, encode_described
 from jmsish.codec.conditions import INTERNAL_ERROR
 from jmsish.codec.message.sections import PROPERTIES
 from jmsish.codec.termini import Source, Target
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink, SenderLink
 from jmsish.engine.session import EngineSession
 from jmsish.errors import (
     InvalidDestinationError,
@@ -98,19 +98,19 @@ class ManagementClient(RequestClient):
         return (yield from self._exchange(method, path, body))
 
     def _exchange(self, method: str, path: str, body: object) -> Procedure[Response]:
-        def encode_request(request_id: str, receiver: Link) -> bytes:
+        def encode_request(request_id: str, receiver: ReceiverLink) -> bytes:
             properties = encode_described(PROPERTIES, encode([request_id, None, path, method, "$me"]))
             return properties + encode_described(AMQP_VALUE, encode(body))
 
         response = yield from self.exchange(encode_request, removes=method == "DELETE")
         return Response(str(response.property(SUBJECT)), response.body()[1])
 
-    def attach(self, session: EngineSession, name: str) -> tuple[Link, Link]:
+    def attach(self, session: EngineSession, name: str) -> tuple[SenderLink, ReceiverLink]:
         settings: dict[str, Any] = {"snd_settle_mode": SETTLED, "properties": {Symbol("paired"): True}}
         sender = session.sender(name, source=Source(address=name), target=Target(address=_ADDRESS), **settings)
         receiver = session.receiver(name, source=Source(address=_ADDRESS), target=Target(address=name), **settings)
         return sender, receiver
 
-    def check_sender(self, sender: Link) -> None:
+    def check_sender(self, sender: SenderLink) -> None:
         if sender.session.remote_left <= 0:
             raise ResourceAlarm("the broker has a memory or disk alarm", scope="link")

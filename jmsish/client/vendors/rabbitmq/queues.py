@@ -15,6 +15,7 @@ from jmsish.client.operations import Procedure, StepFuture
 from jmsish.client.vendors.rabbitmq.management import ManagementClient, ResourceAlarm, Response
 from jmsish.codec.conditions import INTERNAL_ERROR, NOT_FOUND, RESOURCE_LOCKED
 from jmsish.codec.termini import Source, Target
+from jmsish.engine.link import Link
 from jmsish.errors import (
     InvalidDestinationError,
     JMSError,
@@ -267,6 +268,7 @@ class QueueManager:
 
         def attach() -> Procedure[ControlLink]:
             link_name = self._connection.unique_name("probe")
+            link: Link
             if is_sender:
                 link = session.begin().sender(link_name, source=Source(), target=Target(address=address))
             else:

@@ -31,7 +31,7 @@ from jmsish.codec.states import ACCEPTED, AmqpError, Modified
 from jmsish.codec.termini import Source, Target
 from jmsish.destination import Queue, wire_name
 from jmsish.engine.delivery import Delivery
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink
 from jmsish.errors import InvalidDestinationError, JMSError, OperationTimeoutError, UnsupportedFeatureError
 lazy from jmsish.client.connection import ClientConnection
 
@@ -41,13 +41,13 @@ _RETURNED = Modified(delivery_failed=False)
 """Puts a message back at the head. A quorum queue without a delivery limit would put a released one at the tail."""
 
 
-class ScanLink(ControlLink):
+class ScanLink(ControlLink[ReceiverLink]):
     """A consumer that holds every message that it fetches, until it removes that message or is closed."""
 
     info: QueueDescription
     """The queue as it was when the scan began. This link is one of its consumers."""
 
-    def __init__(self, session: ConnectionSession, link: Link, label: str) -> None:
+    def __init__(self, session: ConnectionSession, link: ReceiverLink, label: str) -> None:
         super().__init__(session, link, label)
         self._held: dict[int, Delivery] = {}
         self._arrived: list[Delivery] = []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -35,7 +36,8 @@ def rejected_locally(error: Any) -> bool:
 
 def ignore_limit(producer: Any) -> None:
     """Disable the client-side check, to act like Qpid JMS and other clients."""
-    getattr(producer, "raw", producer)._core.link.remote_max_message_size = 0
+    link = getattr(producer, "raw", producer)._core.link
+    link.remote = replace(link.remote, max_message_size=0)
 
 
 @pytest.mark.parametrize("mode", ["auto", "transacted"])

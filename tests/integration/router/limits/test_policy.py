@@ -91,7 +91,7 @@ def test_unlisted_host_is_rejected() -> None:
 def test_vhost_is_selected_by_hostname_alias() -> None:
     vhosts = {"shop": {"aliases": ["shop.example"], "max_message_size": 10, "groups": {"all": group()}}}
     net = network(settings={"vhosts": vhosts}, topology="INT.A")
-    assert net.user("INT.A", hostname="shop.example").sender("a").link.remote_max_message_size == 10
+    assert net.user("INT.A", hostname="shop.example").sender("a").link.remote.max_message_size == 10
     assert not is_admitted(net.user("INT.A", hostname="other"))
 
 
@@ -353,8 +353,8 @@ def test_policy_change_affects_only_new_connections() -> None:
     settings = config(max_senders=2)["vhosts"]["$default"]
     node.admission.put_vhost("$default", settings)
     after = net.user("INT.A")
-    assert before.sender("a").link.remote_max_message_size == 0 and before.sender("a").error is not None
-    assert after.sender("a").link.remote_max_message_size == 10 and after.sender("a").error is None
+    assert before.sender("a").link.remote.max_message_size == 0 and before.sender("a").error is not None
+    assert after.sender("a").link.remote.max_message_size == 10 and after.sender("a").error is None
 
 
 def test_unroutable_message_is_released() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -354,7 +355,7 @@ def test_oversized_message_rolls_back_transaction(deployment: Deployment, net: R
         session = client.connection.create_session(transacted=True)
         producer = session.create_producer(session.create_queue(address))
         producer.send("first")
-        producer._core.link.remote_max_message_size = 0
+        producer._core.link.remote = replace(producer._core.link.remote, max_message_size=0)
         with pytest.raises(jmsish.JMSError) as failed:
             producer.send("x" * 50_200)
             session.commit()
@@ -381,7 +382,8 @@ def test_asyncio_client(deployment: Deployment, net: RouterNetwork) -> None:
             message = await consumer.receive(TIMEOUT)
             assert message is not None and message.body == "small"
             await sending
-            getattr(producer, "_core").link.remote_max_message_size = 0  # noqa: B009
+            link = producer._core.link
+            link.remote = replace(link.remote, max_message_size=0)
             with pytest.raises(SendRejectedError) as failed:
                 await producer.send("x" * 50_200)
             assert failed.value.condition == EXCEEDED

@@ -53,7 +53,7 @@ def test_exactly_the_limit_passes(over: int) -> None:
     network = Network(TOPOLOGY, limits=LIMITS)
     receiver = network.connect("EB1").receiver("orders", credit=20)
     sender = network.connect("EA1").sender("orders")
-    assert sender.link.remote_max_message_size == 50_000
+    assert sender.link.remote.max_message_size == 50_000
     send_sized(sender, 50_000 + over, 1)
     assert len(receiver.arrived) == (over <= 0)
     assert bool(sender.peer.closed) is (over > 0)
@@ -61,7 +61,7 @@ def test_exactly_the_limit_passes(over: int) -> None:
 
 def test_no_limit_is_not_announced() -> None:
     network = Network(TOPOLOGY)
-    assert network.connect("EA1").sender("orders").link.remote_max_message_size == 0
+    assert network.connect("EA1").sender("orders").link.remote.max_message_size == 0
 
 
 @pytest.mark.parametrize("receiving", ["INT.B", "EA1"])

@@ -84,7 +84,7 @@ def test_limit_over_31_bits_accepts_small_messages(limit: int) -> None:
     """A limit read as a signed 32-bit integer would reject everything."""
     world = limited(limit)
     sender = world.connect().sender()
-    assert sender.link.remote_max_message_size == limit
+    assert sender.link.remote.max_message_size == limit
     assert post(sender, 200) == [ACCEPTED] and post(sender, 200_000) == [ACCEPTED]
 
 
@@ -102,7 +102,7 @@ def test_invalid_mode_setting_is_rejected() -> None:
 def test_zero_means_unlimited() -> None:
     world = limited(0)
     sender = world.connect().sender()
-    assert sender.link.remote_max_message_size == 0
+    assert sender.link.remote.max_message_size == 0
     assert post(sender, 3_000_000) == [ACCEPTED]
 
 
@@ -219,9 +219,9 @@ def test_limit_is_advertised_to_all_senders_only() -> None:
     peer = world.connect()
     for sender in (peer.sender("q"), peer.sender(None), peer.sender("$management"), peer.sender("amq.topic/a"),
                    peer.controller()):  # fmt: skip
-        assert sender.link.remote_max_message_size == LIMIT, sender.link
+        assert sender.link.remote.max_message_size == LIMIT, sender.link
     for receiver in (peer.receiver("q"), subscriber(peer), peer.receiver("$management")):
-        assert receiver.link.remote_max_message_size == 0
+        assert receiver.link.remote.max_message_size == 0
 
 
 # --- Scope of the error

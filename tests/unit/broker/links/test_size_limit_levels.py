@@ -27,7 +27,7 @@ def levels(vhost_limit: int | None = None, group_limit: int | None = None, broke
 def enforced_limit(peer: Peer) -> int:
     """Return the advertised limit after checking that it is enforced exactly."""
     sender = peer.sender()
-    limit = int(sender.link.remote_max_message_size)
+    limit = int(sender.link.remote.max_message_size)
     assert post(sender, limit or LARGE) == [ACCEPTED]
     if limit:
         post(sender, limit + 1)
@@ -57,7 +57,7 @@ def test_limit_change_affects_only_new_connections(level: str) -> None:
     world = levels(VHOST if level == "vhost" else None, GROUP if level == "group" else None)
     peer = as_user(world, "alice")
     before = peer.sender()
-    old_limit = int(before.link.remote_max_message_size)
+    old_limit = int(before.link.remote.max_message_size)
     if level == "broker":
         world.broker.change_policy({"max_message_size": 500})
     elif level == "vhost":
