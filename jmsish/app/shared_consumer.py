@@ -175,7 +175,7 @@ class Distributor:
     def _withdraw_credit(self) -> Procedure[None]:
         consumer = self._consumer
         if consumer.failure is None:
-            yield from consumer.drain_once(consumer.session.connection.close_deadline())
+            yield from consumer.credit.drain_once(consumer.session.connection.close_deadline())
 
     def _release_unneeded(self) -> None:
         """After `release_early`, release every message that no receiver has, unless its group is still busy here."""
@@ -422,5 +422,5 @@ class Distributor:
             window = min(window, len(self._idle), 1)  # The next message must arrive alone, for its inspection.
         free = window - link.credit - len(consumer.buffer)
         if free > 0 and free >= window >> 2:  # Grant at least a quarter of the window, to keep flow frames rare.
-            consumer.set_prefetch(0)  # After an empty poll, the consumer would otherwise release what arrives.
+            consumer.credit.set_prefetch(0)  # After an empty poll, the consumer would otherwise release what arrives.
             link.flow(window - len(consumer.buffer))

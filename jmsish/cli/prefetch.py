@@ -13,4 +13,4 @@ def limit_prefetch(consumer: jmsish.MessageConsumer, wanted: int) -> None:
     core = consumer._core
     if core.prefetch >= wanted and core.redelivery.second_return_reorders:
         # The receive asks for its own message, and then refills the buffer.
-        consumer._session._driver.call(core.set_prefetch, wanted - 1)
+        consumer._session._driver.call(core.credit.set_prefetch, wanted - 1)

@@ -51,9 +51,9 @@ class Batch:
         except GeneratorExit:
             raise
         except BaseException:
-            consumer.end_reservation()
+            consumer.credit.end_reservation()
             raise
-        consumer.end_reservation()
+        consumer.credit.end_reservation()
 
     def _deliver(self, consumer: ClientConsumer, first: Delivery | None) -> None:
         """Add the first message, and the buffered ones that may accompany it."""
@@ -103,28 +103,28 @@ def _fill_buffer(consumer: ClientConsumer, size: int, until: float) -> Procedure
     if link.stream_threshold:
         return  # Any wait would read a streamed body into memory.
     # The estimate of the messages' size is refined only while it limits the credit.
-    consumer.budget.set_prefetch(max(consumer.prefetch, size))
+    consumer.credit.budget.set_prefetch(max(consumer.prefetch, size))
     session.siblings.note_prefetching(consumer)
 
     def count_room() -> int:
         is_delivering = connection.started and session.is_ready and not (consumer.closing or consumer.is_blocked)
         may_get_credit = consumer.link is link and not consumer.drain.withholds_credit
-        return consumer.count_room(size) if is_delivering and may_get_credit else 0
+        return consumer.credit.count_room(size) if is_delivering and may_get_credit else 0
 
     def drain() -> Procedure[bool]:
         count = len(consumer.buffer)
         if (room := count_room()) > 0:
             if not connection.profile.has(DRAIN):  # The request that replaces a drain grants nothing.
-                consumer.ask_for(size)
-            yield from consumer.drain_once(limit, credit=room)
+                consumer.credit.ask_for(size)
+            yield from consumer.credit.drain_once(limit, credit=room)
         return len(consumer.buffer) > count or count_room() <= 0
 
     def catch_up() -> Procedure[None]:
-        consumer.ask_for(size)
+        consumer.credit.ask_for(size)
         yield session.round_trip(), limit
 
     while count_room() > 0 and not connection.has_passed(until):
-        consumer.ask_for(size)
+        consumer.credit.ask_for(size)
         yield from consumer.wait_for_delivery(until, has_demand=False)
 
     # The drain fetches a backlog, and takes back the credit that is left. A slow broker only makes the batch shorter.
@@ -138,7 +138,7 @@ def _fill_buffer(consumer: ClientConsumer, size: int, until: float) -> Procedure
                 if has_emptied or not has_fetched:
                     return  # A further drain would follow a sender.
     finally:
-        consumer.replenish()
+        consumer.credit.replenish()
 
 
 def _return_prefetched(consumer: ClientConsumer, deadline: float | None) -> Procedure[None]:

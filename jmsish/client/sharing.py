@@ -71,7 +71,7 @@ class ConsumerHandle:
         consumer.user = self
         consumer.include_unreadable = self.include_unreadable
         if consumer.prefetch != self.prefetch:
-            consumer.set_prefetch(self.prefetch)
+            consumer.credit.set_prefetch(self.prefetch)
 
     def adopt_batch_prefetch(self) -> bool:
         """Apply `batch_prefetch` to the link that this handle uses, and return whether that is a change."""

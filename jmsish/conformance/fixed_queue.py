@@ -116,7 +116,7 @@ class _GuardedConsumer(ClientConsumer):
         if self.drain.withholds_credit:
             self.drain.update(self.link)
         elif self.prefetch:
-            self._replace_credit()
+            self.credit.replace()
 
     def begin_close(self) -> None:
         self.buffer += [delivery for delivery in self._foreign if delivery.link is self.link]

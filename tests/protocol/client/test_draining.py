@@ -52,7 +52,7 @@ def test_half_received_message_goes_back_with_the_others(stream_threshold, begin
 
 def respond_in_the_middle(peer, consumer):
     """Begin a drain, to which the broker responds within a message. The broker is silent after that message."""
-    draining = peer.begin(consumer.drain_once())
+    draining = peer.begin(consumer.credit.drain_once())
     stream = send_half(peer)
     peer.links[0].drained()
     peer.pump()
@@ -79,7 +79,7 @@ def test_later_drain_does_not_correct_a_count_that_the_broker_has_confirmed():
     peer.pump()
     draining.close()
     peer.receive(consumer, 1)
-    peer.begin(consumer.drain_once()).throw(TIMEOUT)
+    peer.begin(consumer.credit.drain_once()).throw(TIMEOUT)
     peer.pump()
     assert peer.links[0].credit == consumer.link.credit == 1
 

@@ -28,7 +28,7 @@ def hold(version, payload):
     peer.receive(consumer, 8)
     session.deliveries.acknowledge(None)
     peer.messages += [payload, payload]
-    consumer.replenish()
+    consumer.credit.replenish()
     peer.pump()
     peer.receive(consumer, 1)
     peer.take_log()

@@ -67,7 +67,7 @@ def test_silent_broker_does_not_end_the_drain(peer, consumer):
 
 def test_lost_connection_ends_the_drain(peer, consumer):
     peer.core.receive_eof()
-    assert consumer.find_pause() is None
+    assert consumer.credit.find_pause() is None
 
 
 def test_close_that_ends_in_its_drain_writes_the_rollback(peer):
@@ -308,4 +308,4 @@ def test_reconnect_ends_the_drain():
     peer.core.failover = FailoverPolicy(parse_url("failover:(amqp://a)"))
     peer.interrupt(consumer.session.recover())
     peer.core.receive_eof()
-    assert consumer.find_pause() is None
+    assert consumer.credit.find_pause() is None

@@ -176,7 +176,7 @@ def test_settle_while_consumer_closes(mode: AcknowledgeMode) -> None:
         env.rig.run(env.second.close())
         assert env.rig.receive(env.first) == "m2"
         env.first.prefetch = 10
-        env.first.replenish()
+        env.first.credit.replenish()
         env.rig.pump()
         assert env.interleave(env.first.close(), settling(env)) == [None, None], f"seed {seed}"
         assert env.remaining() == ["m3", "m4"], f"seed {seed}"

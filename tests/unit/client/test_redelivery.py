@@ -112,11 +112,11 @@ def test_on_demand_window_grows_and_shrinks() -> None:
     first, second = rig.consumer(session, prefetch=100), rig.consumer(session, prefetch=100)
     rig.send(*[f"m{number}" for number in range(40)])
     assert take(rig, first, 15) == [f"m{number}" for number in range(15)]
-    assert first._sibling_window >= 8
+    assert first.credit._sibling_window >= 8
     assert take(rig, first, 1) == ["m15"]
     assert first.buffer, "expected prefetched messages"
     assert rig.receive(second) == "m16"
-    assert first._sibling_window == 1
+    assert first.credit._sibling_window == 1
     assert take(rig, first, 2) == ["m17", "m18"]
 
 

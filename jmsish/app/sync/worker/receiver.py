@@ -147,12 +147,12 @@ class Receiver:
 
     def ask_for(self, count: int) -> None:
         """Grant credit for the rest of a list, even where the broker's rules keep the prefetch lower."""
-        self._driver.call(self._core.ask_for, count)
+        self._driver.call(self._core.credit.ask_for, count)
         self._driver.flush()
 
     def fill_prefetch(self) -> None:
         """Grant the rest of the usual credit, which a consumer otherwise leaves until a quarter of it is free."""
-        self._driver.call(lambda: self._core.ask_for(self._core.credit_window()))
+        self._driver.call(lambda: self._core.credit.ask_for(self._core.credit.compute_window()))
         self._driver.flush()
 
     def call_on_arrival(self, callback: Callable[[], None] | None) -> None:
@@ -203,7 +203,7 @@ class Receiver:
     def set_prefetch(self, prefetch: int) -> None:
         if prefetch != self.prefetch:
             self.prefetch = prefetch
-            self._driver.call(self._core.set_prefetch, prefetch)
+            self._driver.call(self._core.credit.set_prefetch, prefetch)
 
     def create_read_ahead(self) -> GroupReadAhead:
         return GroupReadAhead(self._core, self.held)
@@ -418,8 +418,8 @@ class Receiver:
 
     def _accept(self, deliveries: Sequence[Delivery], requests_next: bool) -> bool:
         if requests_next:
-            self._core.set_prefetch(1)
-            self._core.set_prefetch(0)  # the credit for one message has been granted, and stays
+            self._core.credit.set_prefetch(1)
+            self._core.credit.set_prefetch(0)  # the credit for one message has been granted, and stays
             self.prefetch = 0
         return self.held.accept(deliveries)
 

@@ -84,7 +84,7 @@ def _may_read_ahead(consumer: ClientConsumer) -> bool:
 def _can_fetch_unasked(consumer: ClientConsumer) -> bool:
     """Return the same as `_may_read_ahead`, whatever the prefetch."""
     link = consumer.link
-    if link is None or not link.attached or consumer.link_replaced:
+    if link is None or not link.attached or consumer.credit.link_replaced:
         return False
     if link.stream_threshold:  # A streamed body could outlast the call.
         return False

@@ -97,7 +97,7 @@ class Rescue:
 
     def _fetch(self, idle: ClientConsumer, timer: _Timer) -> Procedure[None]:
         try:
-            limit = idle.max_prefetched or 1
+            limit = idle.credit.max_prefetched or 1
             yield from fetch_until(idle, lambda: False, limit, self._session.connection.request_deadline)
         finally:
             if idle.buffer:  # More may be stranded, so the link gets a new timer.

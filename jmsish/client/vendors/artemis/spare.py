@@ -93,7 +93,7 @@ def replace_link(consumer: ClientConsumer, link: ReceiverLink, deadline: float |
 
     A spare link bridges the gap, in which a queue with ``purge-on-no-consumers`` would delete its messages.
     """
-    yield from consumer.drain_once(deadline)  # As for a close, nothing may be in flight at the detach.
+    yield from consumer.credit.drain_once(deadline)  # As for a close, nothing may be in flight at the detach.
     if not consumer.buffer or consumer.link is not link:
         return
     subscription = consumer.subscription
