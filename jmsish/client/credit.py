@@ -105,7 +105,8 @@ class ConsumerCredit:
             return 0
         has_sibling = session.siblings.has_sibling(consumer)
         prefetch = consumer.redelivery.limit_prefetch(self.max_prefetched, has_sibling)
-        if session.transaction is not None and session.transaction.forgoes_prefetch:
+        forgoes_prefetch = session.transaction is not None and session.transaction.forgoes_prefetch
+        if forgoes_prefetch and not consumer.browsing:
             prefetch = 0
         if consumer.check_delivery is not None and prefetch > 1:
             prefetch = 1  # If the check ends the link, that would count against other messages in flight.

@@ -1,12 +1,14 @@
-"""The part of `ClientConnection` that helper classes such as `LinkDrain` and `SendTracker` may use."""
+"""What the client's state objects may use of their owners, which they therefore need not import."""
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Hashable
 from typing import Protocol
 
 from jmsish.client.operations import CallbackQueue, Procedure, ReconnectWaiter
 from jmsish.client.traits import Traits
-from jmsish.destination import Prefixes
+from jmsish.destination import Destination, Prefixes
 from jmsish.engine.connection import Engine
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import JMSError
@@ -64,6 +66,8 @@ class ConnectionContext(Protocol):
 
     def close_deadline(self) -> float | None: ...
 
+    def wall_milliseconds(self) -> int: ...
+
     def has_passed(self, deadline: float | None) -> bool: ...
 
     def open(self) -> Procedure[None]: ...
@@ -75,3 +79,25 @@ class CreditGranter(Protocol):
     """An object that tops up a link's credit; see `ClientConnection.needs_credit`."""
 
     def replenish(self) -> None: ...
+
+
+class Credit(CreditGranter, Protocol):
+    """The members of `ConsumerCredit` that the schedule of listeners uses."""
+
+    @property
+    def is_paused(self) -> bool: ...
+
+
+class SourceReader(Protocol):
+    """The members of `ClientConsumer` that matter when several consumers take turns in a session."""
+
+    destination: Destination
+    source_key: Hashable
+    buffer: deque[Delivery]
+    browsing: bool
+    listening: bool
+    closing: bool
+    failure: JMSError | None
+
+    @property
+    def credit(self) -> Credit: ...

@@ -25,9 +25,9 @@ import math
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
+from jmsish.client.interfaces import SourceReader
 from jmsish.codec import DecodeError
 from jmsish.codec.message import bare_offset, delivery_count_of
-lazy from jmsish.client.consumer import ClientConsumer
 
 _log = logging.getLogger("jmsish.client")
 
@@ -97,25 +97,31 @@ class ListenerBackoff:
         """Note that received messages go back. Outside a listener's call, this has no effect."""
         self._has_failed = self.payload is not None
 
-    def end_call(self, consumer: ClientConsumer, was_requested: bool) -> None:
-        """Count the call that has just ended; see `Streak.was_requested`."""
-        session = consumer.session
+    def end_call(self, consumer: SourceReader, now: float, *, was_requested: bool, has_open_work: bool) -> None:
+        """Count the call that has just ended.
+
+        Args:
+            consumer: The consumer whose listener was called.
+            now: The current time.
+            was_requested: See `Streak.was_requested`.
+            has_open_work: Whether the consumer has messages that a later call can still commit or return.
+        """
         # A closing consumer has no retry to delay.
         if self._has_failed and self.payload is not None and not consumer.closing:
             streak = self.streaks.setdefault(consumer.source_key, Streak())
             delay = streak.add_failure(self.payload)
-            streak.retry_at = session.connection.now + delay
+            streak.retry_at = now + delay
             streak.was_requested = was_requested
             if delay == _FIRST_DELAY:
                 text = "a message failed %d times in a row; delaying further retries on %s"
                 _log.warning(text, streak.count, consumer.destination)
-        elif self.streaks and not (consumer.in_transaction or (consumer.unsettled and session.deliveries.delivered)):
+        elif self.streaks and not has_open_work:
             # Only settled work ends a streak, because a later call of the same batch can still fail.
             self.forget(consumer.source_key)
         self.payload = None
         self._has_failed = False
 
-    def select(self, ready: list[ClientConsumer], now: float) -> list[ClientConsumer]:
+    def select[C: SourceReader](self, ready: list[C], now: float) -> list[C]:
         """Return those of the consumers with a buffered message whose listener may be called, and set `next_retry`."""
         for source_key, streak in self.streaks.items():
             siblings = [each for each in ready if each.source_key == source_key]

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 from jmsish.client.early_delivery import seconds_early
+from jmsish.client.interfaces import ConnectionContext
+from jmsish.client.telemetry import Telemetry
 from jmsish.client.waiting_calls import WaitingCalls
 from jmsish.destination import Destination
 from jmsish.errors import JMSError
 from jmsish.events import ConnectionEvent
 from jmsish.message import Message
-lazy from jmsish.client.connection import ClientConnection
 
 _log = logging.getLogger("jmsish.client")
+
+
+class _ObservedConnection(ConnectionContext, Protocol):
+    telemetry: Telemetry[Any] | None
 
 
 class StopReport:
@@ -35,7 +40,7 @@ class StopReport:
 class Notifier:
     """The listeners of one connection. Their calls are only queued here; the driver runs them without its lock."""
 
-    def __init__(self, connection: ClientConnection) -> None:
+    def __init__(self, connection: _ObservedConnection) -> None:
         self._connection = connection
         self._calls = connection.calls
         self.exception_listener: Callable[[JMSError], Any] | None = None

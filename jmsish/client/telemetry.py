@@ -8,33 +8,32 @@ from __future__ import annotations
 
 from typing import Any, Protocol
 
-lazy from jmsish.client.connection import ClientConnection
 lazy from jmsish.events import ConnectionEvent
 
 
-class Telemetry(Protocol):
-    """Instruments connections."""
+class Telemetry[C](Protocol):
+    """Instruments connections, whose class is `C`."""
 
-    def on_created(self, connection: ClientConnection) -> None:
+    def on_created(self, connection: C) -> None:
         """Start observing a new connection."""
 
     def session_class(self, base: type[Any]) -> type[Any]:
         """Return the instrumented subclass of a session class."""
 
-    def on_event(self, connection: ClientConnection, event: ConnectionEvent) -> None:
+    def on_event(self, connection: C, event: ConnectionEvent) -> None:
         """Record a connection event. This runs in the same thread or task as the event listener."""
 
 
-_default: Telemetry | None = None
+_default: Telemetry[Any] | None = None
 
 
-def set_default_telemetry(telemetry: Telemetry | None) -> None:
+def set_default_telemetry(telemetry: Telemetry[Any] | None) -> None:
     """Set the telemetry for new connections that have no `tracing` option. None turns it off."""
     global _default
     _default = telemetry
 
 
-def resolve_telemetry(tracing: Any) -> Telemetry | None:
+def resolve_telemetry(tracing: Any) -> Telemetry[Any] | None:
     """Return the telemetry for a value of the `tracing` option: None selects the default, and False disables it."""
     if tracing is None:
         return _default
