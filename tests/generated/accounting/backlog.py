@@ -134,7 +134,7 @@ class Backlog(ExitStack):
         monkeypatch.setattr("jmsish.app.flapping._MIN_SECONDS", 0.001)
         monkeypatch.setattr("jmsish.app.policy._MIN_PAUSE_DELAY", 0.005)
         for name in ("sync", "aio"):
-            monkeypatch.setattr(f"jmsish.app.{name}.worker.unit._MIN_RECOVERY_DELAY", 0.001)
+            monkeypatch.setattr(f"jmsish.app.{name}.worker.lifecycle._MIN_RECOVERY_DELAY", 0.001)
         config = None if setup.emulation else CONFIG
         self.broker = self.enter_context(jmsish.EmbeddedBroker(profile=setup.emulation, config=config))
         for name in ("in", "before", "after", "dead"):

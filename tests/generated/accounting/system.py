@@ -48,7 +48,7 @@ def run(features, database_url, server=None, patience=TIMEOUT, declares=False):
     with ExitStack() as stack:
         # A storm makes the worker back off, which would take most of a minute with the real maximum.
         for api in ("sync", "aio"):
-            stack.enter_context(patch(f"jmsish.app.{api}.worker.unit._MAX_RECOVERY_DELAY", 0.2))
+            stack.enter_context(patch(f"jmsish.app.{api}.worker.lifecycle._MAX_RECOVERY_DELAY", 0.2))
         System(features, database_url, server, stack, declares or features.broker == "rabbitmq").run(patience)
 
 

@@ -21,7 +21,7 @@ FAILURES = {
 @pytest.fixture
 def during_next_wait(monkeypatch):
     """A list for a function to call with the unit that waits next. The workers' clock stands still, and then jumps."""
-    now, pending, sleep = [0.0], [], Unit._sleep
+    now, pending, sleep = [0.0], [], Unit.sleep
 
     def act_and_sleep(unit, until, *arguments, **keywords):
         if pending:
@@ -30,7 +30,7 @@ def during_next_wait(monkeypatch):
         return sleep(unit, until, *arguments, **keywords)
 
     monkeypatch.setattr("jmsish.app.clock.monotonic", lambda: now[0])
-    monkeypatch.setattr(Unit, "_sleep", act_and_sleep)
+    monkeypatch.setattr(Unit, "sleep", act_and_sleep)
     return pending
 
 

@@ -28,7 +28,7 @@ def set_min_uptime(monkeypatch, seconds):
 def stop_clock(monkeypatch):
     """Keep a wait from shrinking before a unit begins it."""
     for api in ("sync", "aio"):
-        monkeypatch.setattr(f"jmsish.app.{api}.worker.unit.monotonic", itertools.count(0, 1e-9).__next__)
+        monkeypatch.setattr(f"jmsish.app.{api}.worker.lifecycle.monotonic", itertools.count(0, 1e-9).__next__)
 
 
 def lose_connection(worker, delays, units=1):

@@ -234,8 +234,8 @@ class Worker(Listeners):
         """
         supervisor = self._launch()
         try:
-            for unit in supervisor.units:
-                await unit.started.wait()
+            for lifecycle in supervisor.lifecycles:
+                await lifecycle.started.wait()
         except asyncio.CancelledError:
             supervisor.stopping.set()
             if any(unit.state().jobs for unit in supervisor.units):  # a listener that subscribed early is at work

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from jmsish.app.aio.worker.client import Client
-from jmsish.app.aio.worker.receiver import Abandoned
+from jmsish.app.aio.worker.committer import Committer
+from jmsish.app.aio.worker.receiver import Abandoned, Receiver
 from jmsish.app.aio.worker.unit import Unit
 from jmsish.app.dead_letters import read_retry
 from jmsish.app.job import Job
@@ -42,7 +43,7 @@ class ListUnit(Unit):
             job = plan.redelivery
         await super()._process(job)
 
-    async def _process_last(self) -> None:
+    async def process_last(self) -> None:
         """At a stop, handle what has been read ahead if the broker would mark it as redelivered.
 
         The next process would otherwise take each of those messages alone.
@@ -56,7 +57,7 @@ class ListUnit(Unit):
             while plan.room and (received := self._receiver.take_unread()) is not None:
                 self._add(plan, self._take(*received))
             await self._handle_parts(plan)
-        await super()._process_last()
+        await super().process_last()
 
     # Messages that must go alone
 
@@ -67,13 +68,13 @@ class ListUnit(Unit):
         assert flow.list_size is not None
         return flow.list_size + (flow.prefetch or flow.list_size)
 
-    async def _prepare(self, client: Client) -> None:
+    def begin(self, client: Client, receiver: Receiver) -> Committer:
         limit = client.vendor.max_counted_bytes
-        if self._uncounted is None and limit is not None and not self._receiver.is_private:
+        if self._uncounted is None and limit is not None and not receiver.is_private:
             started_at = self._state.subscribed_at
             assert started_at is not None
             self._uncounted = UncountedMessages(limit, self._max_held, client.options.prefetch_bytes, started_at)
-        await super()._prepare(client)
+        return super().begin(client, receiver)
 
     def _take(self, message: Message, delivery: Delivery) -> Job:
         job = super()._take(message, delivery)
@@ -89,15 +90,15 @@ class ListUnit(Unit):
         now = self._committer.client.core.wall_milliseconds()
         return self._uncounted.on_message(len(job.delivery.payload), job.message.jms_timestamp, now)
 
-    async def _on_oversized_message(self, client: Client, subscribed_at: float) -> None:
+    def on_oversized_message(self) -> bool:
         """Finish the messages ahead of an oversized message one at a time, and only then wait like any listener.
 
         Another list would read up to that message again, and go back to the broker with it.
         """
-        if self._ahead_of_oversized:
-            await super()._on_oversized_message(client, subscribed_at)
+        has_gone_singly = bool(self._ahead_of_oversized)
         if not self._receiver.has_transient_source:
             self._ahead_of_oversized = self._max_held
+        return has_gone_singly
 
     def _must_fetch_before(self, job: Job) -> bool:
         # A fetch would read up to the oversized message too.
@@ -136,7 +137,7 @@ class ListUnit(Unit):
             receiver.call_on_arrival(self.wake)
             self._waiting_list = plan
             with suppress(Abandoned):  # at a stop, the list is handled as it is
-                await self._sleep(plan.due_at)
+                await self.sleep(plan.due_at)
             self._waiting_list = None
             receiver.call_on_arrival(None)
             if receiver.has_ended:
@@ -324,7 +325,7 @@ class ListUnit(Unit):
             if job.backoff is not None:
                 job.backoff = max(remaining, 0)
             if job.needs_handler:
-                self._check_wanted()
+                self.check_wanted()
                 job.check_expiry()
             with self._put_first([job]):
                 await self._take_turn(job)

@@ -234,8 +234,8 @@ class Worker(Listeners):
         """
         supervisor = self._launch()
         try:
-            for unit in supervisor.units:
-                unit.started.wait()
+            for lifecycle in supervisor.lifecycles:
+                lifecycle.started.wait()
         except BaseException:
             supervisor.stopping.set()
             raise

@@ -18,6 +18,7 @@ from jmsish.app.settings import ConnectionSettings
 from jmsish.app.sync.concurrency import Event, Lock, Task
 from jmsish.app.sync.pool import ManagedConnection
 from jmsish.app.sync.worker.client import Client, close_without_waiting, has_output, may_use_broker
+from jmsish.app.sync.worker.lifecycle import UnitLifecycle
 from jmsish.app.sync.worker.list_unit import ListUnit
 from jmsish.app.sync.worker.questions import RouteQuestions
 from jmsish.app.sync.worker.sender import NonTransactedSender
@@ -73,6 +74,7 @@ class UnitSupervisor:
             if dispatcher.retry_queue is not None and dispatcher.retry_queue != dispatcher.source.destination:
                 retries = Source(dispatcher.retry_queue)
                 self._add_source(Subscriber(dispatcher, retries, Lock(), False, self.timeout), 1)
+        self.lifecycles = [UnitLifecycle(self, unit) for unit in self.units]
         self._subscribers = [unit.subscriber for unit in self.units if unit.index == 0]
         self._ranks: dict[tuple[bool, bool], dict[tuple[Subscriber, int], int]] = {}
         self.task = Task(self._run, "jmsish worker")
@@ -118,7 +120,7 @@ class UnitSupervisor:
         """Return until when the worker is idle, or None if it is busy. With asyncio, call this on the loop."""
         # A unit can wake another unit that has already been read. Only two equal readings show that all units were idle
         # at the same moment.
-        first, second = ([unit.read_idle() for unit in self.units if not unit.is_surplus] for _ in range(2))
+        first, second = ([each.unit.read_idle() for each in self.lifecycles if not each.is_surplus] for _ in range(2))
         is_busy = self.stopping.is_set() or not all(task.done() for task in self._background)
         if is_busy or None in first or first != second or has_output(self.connection):
             return None
@@ -136,8 +138,10 @@ class UnitSupervisor:
         subscriber = previous.subscriber
         unit = Unit(self, subscriber, previous.index + 1, self._troubles[subscriber.dispatcher])
         unit.reporter.resume()  # the other units keep working, so the health must not report "connecting"
+        lifecycle = UnitLifecycle(self, unit)
         with suppress(RuntimeError):  # the process is out of threads, so the existing units must do
-            self._start(unit)
+            self._start(lifecycle)
+            self.lifecycles.append(lifecycle)
             self.units.append(unit)
 
     def _count_sessions(self, client: Client) -> int:
@@ -199,13 +203,13 @@ class UnitSupervisor:
 
     # Running
 
-    def _start(self, unit: Unit) -> None:
-        self._tasks.append(Task(partial(self._run_unit, unit), unit.name))
+    def _start(self, lifecycle: UnitLifecycle) -> None:
+        self._tasks.append(Task(partial(self._run_unit, lifecycle), lifecycle.unit.name))
 
     def _start_all(self) -> None:
         try:
-            for unit in self.units[:]:
-                self._start(unit)
+            for lifecycle in self.lifecycles[:]:
+                self._start(lifecycle)
         finally:
             self._have_started.set()
 
@@ -233,9 +237,9 @@ class UnitSupervisor:
             self._join()
         finally:
             self.stopping.set()
-            for unit in self.units:
-                unit.started.set()
-            if any(unit.close_timed_out for unit in self.units):  # the broker has had its close_timeout
+            for lifecycle in self.lifecycles:
+                lifecycle.started.set()
+            if any(each.close_timed_out for each in self.lifecycles):  # the broker has had its close_timeout
                 close_without_waiting(self.connection)
             self.connection.close()
             for task in self._background:
@@ -269,17 +273,17 @@ class UnitSupervisor:
         _current_supervisor.set(self)  # an observer may call stop()
         unit.commit_early(finished)
 
-    def _run_unit(self, unit: Unit) -> None:
+    def _run_unit(self, lifecycle: UnitLifecycle) -> None:
         _current_supervisor.set(self)
         try:
             # Wait until all units have their threads. Starting a thread takes far longer while other threads are at
             # work.
             self._have_started.wait()
-            unit.run()
+            lifecycle.run()
         except BaseException as error:
             self._fail(error)
         finally:
-            unit.started.set()
+            lifecycle.started.set()
 
     def _fail(self, error: BaseException) -> None:
         if not self.has_failed:

@@ -27,14 +27,12 @@ import math
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
-from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
 from jmsish._util.time import monotonic
 from jmsish.app.batching import BatchSizer
 from jmsish.app.clock import Clock, Idle
 from jmsish.app.context import ListenerContext
-from jmsish.app.dead_letters import is_named_after_exchange, name_dead_letter_queue
 from jmsish.app.health import UnitState
 from jmsish.app.history import FIRST_DELIVERY
 from jmsish.app.isolation import Isolation
@@ -43,7 +41,6 @@ from jmsish.app.permits import Outage
 from jmsish.app.policy import Action, Cause, summarize_error
 from jmsish.app.read_ahead import GroupReadAhead
 from jmsish.app.reporting import Call, Reporter, Troubles
-from jmsish.app.routing import Listener
 from jmsish.app.sync.concurrency import Event, HandlerRunner, Lock, call_observer
 from jmsish.app.sync.pool import ManagedConnection
 from jmsish.app.sync.worker.client import Client
@@ -52,26 +49,17 @@ from jmsish.app.sync.worker.questions import RouteQuestions
 from jmsish.app.sync.worker.receiver import Abandoned, Receiver
 from jmsish.app.sync.worker.sender import NonTransactedSender
 from jmsish.app.sync.worker.shared_commit import SharedCommitReceiver, SharedCommitter
-from jmsish.app.sync.worker.subscriber import Subscriber, SurplusUnit, TooFewSessions
-from jmsish.app.sync.worker.subscription import BacklogAtRisk, name_subscription
+from jmsish.app.sync.worker.subscriber import Subscriber
 from jmsish.engine.delivery import Delivery
 from jmsish.errors import (
-    InvalidSelectorError,
     JMSError,
-    JMSSecurityError,
-    UnsupportedFeatureError,
 )
 from jmsish.message import Message
 
-_MIN_RECOVERY_DELAY = 0.1
-_MAX_RECOVERY_DELAY = 5.0
-_CHECK_SECONDS = 0.5  # how often a waiting unit checks whether its consumer has ended
+CHECK_SECONDS = 0.5  # how often a waiting unit checks whether its consumer has ended
 
 SLOW_HANDLER_SECONDS = 0.1
 """How long a handler may run before the finished messages of its automatic batch are committed without it."""
-
-# At startup, these errors mean that the configuration is wrong, so trying again would not help.
-_CONFIGURATION_ERRORS = (JMSSecurityError, InvalidSelectorError, UnsupportedFeatureError, BacklogAtRisk, TooFewSessions)
 
 Observer = Callable[[ListenerContext, Exception | None], Any]
 
@@ -107,16 +95,16 @@ class WorkerServices(Protocol):
 
 
 class Unit:
-    """Handles one message at a time, and subscribes again after a failure.
+    """Handles one message at a time, from the receiver that its ``UnitLifecycle`` has opened.
 
     Args:
         services: What the worker provides to all of its units.
-        subscriber: Opens the unit's receiver.
+        subscriber: The source, and what the units that read it have in common.
         index: The unit's number among the units of that subscriber, from 0.
         troubles: Lets the listener's units report a common failure only once.
     """
 
-    # ``run`` creates the runner. ``_consume`` replaces the other four for each subscription.
+    # ``open_runner`` creates the runner. ``begin`` replaces the other four for each subscription.
     _runner: HandlerRunner
     _receiver: Receiver
     _committer: Committer
@@ -129,11 +117,6 @@ class Unit:
         self.index = index
         self.name = f"jmsish {dispatcher.default_listener.name} {'retry ' * subscriber.reads_retries}{index}"
         self.reporter = Reporter(dispatcher, subscriber.source.destination, troubles, services.timeout)
-        self.started = Event()
-        """Set once the first attempt to subscribe has succeeded or failed."""
-        self.is_surplus = False
-        """Whether the unit has ended because it cannot have a session and a consumer of its own."""
-        self.close_timed_out = False
         self._services = services
         self._is_stopping = services.stopping.is_set
         self._now = services.clock.now
@@ -148,9 +131,6 @@ class Unit:
         )
         # A retry queue starts with one unit. Each unit adds the next at its first message, up to the concurrency.
         self._adds_retry_unit = subscriber.reads_retries and index + 1 < dispatcher.flow.concurrency
-        self._has_subscribed = False
-        self._has_lost_consumer = False
-        self._recovery_delay = _MIN_RECOVERY_DELAY
         self.is_receiving = False
         # Whether the last ``check_starved`` has already seen the present receive.
         self._was_receiving = False
@@ -167,10 +147,10 @@ class Unit:
 
     # The loop
 
-    def _process_next(self) -> None:
+    def process_next(self) -> None:
         job = self._receive() if self._isolation.is_clear(self) else self._poll_in_isolation()
         # A message that arrives during a stop may just have been released by another stopping unit. Leave it in hand:
-        # ``_process_last`` decides whether it is handled or goes back.
+        # ``process_last`` decides whether it is handled or goes back.
         if job is not None and not self._is_stopping():
             self._process(job)
 
@@ -206,7 +186,7 @@ class Unit:
         else:
             self._isolate(job)
 
-    def _process_last(self) -> None:
+    def process_last(self) -> None:
         """At a stop, finish a message that was already asked for, if a return would reorder or delete it."""
         receiver = self._receiver
         if receiver.returned.applies and not self._jobs and (last := receiver.receive_last()):
@@ -265,7 +245,7 @@ class Unit:
         """Wait until ``Isolation`` allows a poll, and ask for a single message, which may be a suspect."""
         self._receiver.stop_prefetching()
         while (until := self._isolation.ask_to_poll(self, self._now())) is not None:
-            self._sleep(until)
+            self.sleep(until)
         if self._isolation.is_clear(self):  # another unit's poll has found no suspect meanwhile
             return None
         received = self._receiver.poll()
@@ -392,7 +372,7 @@ class Unit:
             if (outage := permits.outage) is not None:
                 self.reporter.on_waiting_for_outage(job, outage.reason)
                 until = min(until, outage.until) if outage.until > now else until
-            self._sleep(until)
+            self.sleep(until)
             self._committer.check(job)
             if job.check_expiry():
                 break
@@ -496,7 +476,7 @@ class Unit:
             if is_removal_refused and job.backoff is not None and self._receiver.held.has_locks:
                 return self._leave_locked(job)
         if job.backoff is not None:
-            self._check_wanted()
+            self.check_wanted()
             self._back_off(job)
         self._attempt(job, careful=True)
         self._commit()
@@ -585,12 +565,12 @@ class Unit:
         until = self._now() + (job.backoff or 0)
         job.backoff = None
         while True:  # sleep even if the backoff is zero, so that other tasks can run
-            self._sleep(min(until, self._isolation.offer(self, self._now())), ends_with_consumer=False)
+            self.sleep(min(until, self._isolation.offer(self, self._now())), ends_with_consumer=False)
             if self._now() >= until:
                 break
         self._committer.check(job)
 
-    def _sleep(self, until: float, ends_with_consumer: bool = True) -> None:
+    def sleep(self, until: float, ends_with_consumer: bool = True) -> None:
         """Wait for ``wake``, at most until a time on the worker's clock. The unit's waits on that clock all come here.
 
         The wait can end early, so the caller must check its own condition again.
@@ -598,74 +578,30 @@ class Unit:
         Raises:
             Abandoned: The worker stops, or the consumer has ended and ``ends_with_consumer`` is set.
         """
-        self._check_wanted(ends_with_consumer)
-        seconds = min(self._services.clock.to_timeout(until), _CHECK_SECONDS if ends_with_consumer else math.inf)
+        self.check_wanted(ends_with_consumer)
+        seconds = min(self._services.clock.to_timeout(until), CHECK_SECONDS if ends_with_consumer else math.inf)
         self._sleeping = _Sleep(until, self._wakeup, ends_with_consumer)
         self._wakeup.wait(None if seconds == math.inf else seconds)
         self._sleeping = None
         self._wakeup = Event()
-        self._check_wanted(ends_with_consumer)
+        self.check_wanted(ends_with_consumer)
 
-    def _check_wanted(self, needs_consumer: bool = True) -> None:
+    def check_wanted(self, needs_consumer: bool = True) -> None:
         """Raise ``Abandoned`` if the worker stops, or if the consumer is needed and has ended."""
         if self._is_stopping() or (needs_consumer and self._receiver.has_ended):
             raise Abandoned
 
-    # Subscribing
+    # The beginning and end of a consumer, for ``UnitLifecycle``
 
-    def run(self) -> None:
-        """Process messages until the worker stops."""
+    def open_runner(self) -> closing[HandlerRunner]:
+        """Create what calls the handlers, for a ``with`` block around the unit's whole life."""
         self._runner = HandlerRunner([each.pipeline for each in self._dispatcher.listeners.values()], self.name)
-        with closing(self._runner):
-            while not self._is_stopping():
-                try:
-                    self._wait_while_flapping()
-                    self._wait_for_oversized_message()
-                    self._consume()
-                except Abandoned:
-                    pass
-                except SurplusUnit:
-                    self.is_surplus = True
-                    break
-                except JMSError as error:
-                    if isinstance(error, _CONFIGURATION_ERRORS) and not self._has_subscribed:
-                        raise
-                    if self._is_stopping():
-                        break
-                    self._wait_after(error)
-        self.reporter.resume()
+        return closing(self._runner)
 
-    def _wait_after(self, error: JMSError) -> None:
-        """Report a failure of the consumer or its session, and wait longer for each failure in a row."""
-        is_first = not self.reporter.problem
-        delay = _MIN_RECOVERY_DELAY if is_first else min(2 * self._recovery_delay, _MAX_RECOVERY_DELAY)
-        self._recovery_delay = delay
-        self.reporter.on_consumer_error(error, self._state.loss_count if self._has_lost_consumer else None)
-        self.started.set()
-        self._services.stopping.wait(self._services.clock.to_reconnect_delay(delay, is_first))
-
-    def _wait_while_flapping(self) -> None:
-        """Delay the next subscription until the listener's other units make theirs, if connections keep dying young."""
-        remaining = self.subscriber.flapping_backoff.until - monotonic()
-        if remaining > 0 and (seconds := self._services.clock.to_reconnect_delay(remaining, is_first=True)):
-            self.reporter.on_waiting_while_flapping()
-            self._services.stopping.wait(seconds)
-            self._check_wanted(needs_consumer=False)
-
-    def _wait_for_oversized_message(self) -> None:
-        """Delay the next subscription after a message above ``max_message_size`` has ended a consumer."""
-        while (until := self.subscriber.oversize_backoff.until) > self._now():
-            self.reporter.on_waiting_for_oversized_message()
-            self.started.set()
-            self._sleep(until, ends_with_consumer=False)
-
-    def _consume(self) -> None:
-        """Subscribe, and process messages until a stop or the consumer's end. Then release the unfinished messages."""
+    def begin(self, client: Client, receiver: Receiver) -> Committer:
+        """Prepare to process the messages of a new receiver, and return the committer that suits it."""
         services = self._services
-        self._has_lost_consumer = False
-        subscribed_at = self._now()
-        client = Client.when_online(services.connection.get())
-        receiver = self._receiver = self.subscriber.open(client, self.index, services.has_session(self, client))
+        self._receiver = receiver
         transacted = self.subscriber.transacted
         timeout = client.options.send_timeout or services.timeout
         parts = client, receiver, self._state, services.sender, services.stopping, timeout, self._on_blocked
@@ -681,67 +617,30 @@ class Unit:
         # A crash counts against every message that has been read ahead, so each listener must have a delivery to spare.
         can_afford_crash = all(each.policy.can_afford_crash for each in self._dispatcher.listeners.values())
         self._read_ahead = receiver.create_read_ahead() if stalls_on_groups and can_afford_crash else None
-        opened_at = monotonic()
-        try:
-            self._prepare(client)
-            while not self._is_stopping():
-                try:
-                    self._process_next()
-                except (Abandoned, JMSError) as error:
-                    self._start_over(error)
-            self._process_last()
-        finally:
-            self._has_lost_consumer = receiver.consumer.is_closed
-            # A transient source misses what is published during a wait, so its unit does not back off.
-            if receiver.has_lost_connection and not receiver.has_transient_source:
-                self.subscriber.flapping_backoff.on_lost_connection(opened_at, monotonic())
-            has_oversized_message = receiver.has_oversized_message
-            self._check_for_oversized_send()
-            self._end_work()
-            unfinished = [job for job in self._jobs if not job.is_committed]
-            self._jobs = []
-            for job in unfinished:
-                if job.has_lost_lock:
-                    self.reporter.on_lost_lock(job)
-            self.close_timed_out = not receiver.close([job.delivery for job in unfinished])
-            if has_oversized_message and not self._is_stopping():
-                self._on_oversized_message(client, subscribed_at)
+        return self._committer
 
-    def _end_work(self) -> None:
+    def end_work(self) -> None:
         """Give up the permit, the turn and the started sends, because the messages in hand are about to go back."""
         self._state.permits.end_call(self, self._now())
         self._isolation.leave(self, self._now())
         self._committer.abandon_sends()
 
-    def _start_over(self, error: Exception) -> None:
-        """Have the messages in hand come again without a close, which can delete the backlog. Otherwise raise."""
-        receiver = self._receiver
-        while not self._is_stopping() and receiver.stays_open_after(error):
-            self._end_work()
-            try:
-                self._committer.start_over()
-            except JMSError as failure:
-                error = failure
-                self._wait_after(failure)
-                continue
-            unfinished = [job.delivery for job in self._jobs if not job.is_committed]
-            self._jobs.clear()
-            if unfinished:
-                receiver.returned.on_loss()
-                receiver.put_back(unfinished)
-            if isinstance(error, JMSError):
-                self._wait_after(error)
-            self.reporter.resume()
-            return
-        raise error
+    def take_unfinished(self) -> list[Delivery]:
+        """Let go of the messages in hand, for a consumer that stays open. Return those that are not committed."""
+        unfinished = [job.delivery for job in self._jobs if not job.is_committed]
+        self._jobs.clear()
+        return unfinished
 
-    def _on_oversized_message(self, client: Client, subscribed_at: float) -> None:
-        """Delay the next subscription, if it would only bring a message that cannot be read nearer to its deletion."""
-        # Any other subscription has ended together with the message, and would miss what is published during a wait.
-        if self._receiver.has_transient_source or self._receiver.dead_letters_soon():
-            return
-        if (seconds := self.subscriber.oversize_backoff.on_oversized_message(subscribed_at, self._now())) is not None:
-            self.reporter.on_oversized_message(client.options.max_message_size, seconds)
+    def end(self) -> list[Delivery]:
+        """Let go of the messages in hand, for a consumer that closes. Return those that are not committed."""
+        self._check_for_oversized_send()
+        self.end_work()
+        unfinished = [job for job in self._jobs if not job.is_committed]
+        self._jobs = []  # a new list, because the old committer may still change its own
+        for job in unfinished:
+            if job.has_lost_lock:
+                self.reporter.on_lost_lock(job)
+        return [job.delivery for job in unfinished]
 
     def _check_for_oversized_send(self) -> None:
         """Count a send that was too large, and has ended the connection, as a failed attempt of its job."""
@@ -752,63 +651,9 @@ class Unit:
             # The message has gone back with the connection, so its next delivery must serve the backoff.
             job.progress.retry_at = None if job.backoff is None else self._now() + job.backoff
 
-    def _prepare(self, client: Client) -> None:
-        """Do what must precede the first message of a subscription, and report that the unit has started."""
-        subscriber = self.subscriber
-        if not self._has_subscribed:
-            self._prepare_targets(client)
-        if self.index == (subscriber.sole_unit or 0) and not subscriber.reads_retries:
-            self.reporter.on_listening()
-            if not self._has_subscribed:
-                self._services.check_retry_queue(subscriber, client)
-        # A stall counts as a crash. So the first message may be a suspect, as it may be when the process starts.
-        if self._state.stalled_at:
-            self._isolation.doubt(subscriber)
-        self._has_subscribed = True
-        self.reporter.resume()
-        self.started.set()
-
-    def _prepare_targets(self, client: Client) -> None:
-        """Check the session limit, and check or declare the queues for dead letters and delayed copies.
-
-        The first unit of a listener to get here does the work. The lock keeps the other units from handling a message
-        before that.
-        """
-        listeners = self._dispatcher.listeners.values()
-        while not self._services.preparation_lock.acquire(_CHECK_SECONDS):
-            self._check_wanted()
-        try:
-            if not self._state.has_targets:
-                self._services.check_sessions(client, self.subscriber.transacted)
-                if not self.subscriber.transacted:
-                    self._services.sender.open()  # even a dead letter needs this session
-                    self.reporter.warn_of_duplicates(client.vendor)
-                if (queue := self._dispatcher.retry_queue) is not None:
-                    delays = [delay for listener in listeners for delay in listener.policy.requeue_delays]
-                    self._committer.check_requeue(queue, delays)
-                # Declare the dead-letter queues in advance, because RabbitMQ can lose a queue in its first second.
-                for listener in listeners:
-                    listener.subscription_on_broker = name_subscription(client, listener.settings.source)
-                    self._declare_dead_letter_queue(listener, client)
-                # Users of Service Bus may expect its built-in dead-letter queue to be used, so warn if ours is missing.
-                if self._receiver.held.has_locks:
-                    for target in dict.fromkeys(listener.settings.dead_letter for listener in listeners):
-                        if (error := self._committer.check_target(target)) is not None:
-                            self.reporter.warn_of_dead_letter_queue(target, error)
-                self._state.has_targets = True
-        finally:
-            self._services.preparation_lock.release()
-
-    def _declare_dead_letter_queue(self, listener: Listener, client: Client) -> None:
-        name_dead_letter_queue(listener, client.vendor)
-        queue = listener.settings.dead_letter
-        try:
-            client.declare(methodcaller("prepare_target", queue))
-        except JMSSecurityError as refusal:
-            # A user who only reads from an exchange may have no permission for any queue but the listener's own.
-            if not is_named_after_exchange(listener, client.vendor):
-                raise
-            self.reporter.warn_of_dead_letter_queue(queue, refusal)
+    def on_oversized_message(self) -> bool:
+        """Note that a message above ``max_message_size`` has ended the consumer. Return whether to wait for it."""
+        return True
 
     # For the worker's other threads and tasks
 
@@ -823,13 +668,14 @@ class Unit:
         if self.is_receiving:
             arrival = self._receiver.read_awaited_arrival()
             return None if arrival is None else Idle(math.inf, arrival)
-        sleep = self._sleeping
-        if sleep is None or sleep.wakeup.is_set() or sleep.until <= self._now():
+        if (sleep := self._sleeping) is None:
+            return None
+        if sleep.wakeup.is_set() or sleep.until <= self._now():
             return None
         return None if sleep.ends_with_consumer and self._receiver.has_ended else Idle(sleep.until, sleep.wakeup)
 
     def wake(self) -> None:
-        """End the present ``_sleep``, or the next if the unit is not sleeping."""
+        """End the present ``sleep``, or the next if the unit is not sleeping."""
         self._wakeup.set()
 
     def interrupt(self) -> None:
