@@ -64,7 +64,8 @@ async def _check_route(session: Session, route: ConsumerRoute, message: Message)
         async with await session._connection._connect_apart() as other:
             question = Deadline.for_request(other._core).bound(route.ask(other._core))
             route.record(await other._driver.run(question, cancellable=True))
-    session._core.check_loss()  # If an outage has left the question unanswered, the next delivery must ask again.
+    # If an outage has left the question unanswered, the next delivery must ask again.
+    session._core.check_transaction()
     route.check(message)
 
 

@@ -108,7 +108,7 @@ class BatchSizer:
         return self._count >= self.size or now - self._started_at > self.fill_seconds
 
     def on_commit(self, filled_at: float, now: float, has_backlog: bool, is_grouped: bool) -> int:
-        """Adapt to a batch that has been settled. ``filled_at`` is when its last message was handled."""
+        """Adapt to a batch that has been concluded. ``filled_at`` is when its last message was handled."""
         self._is_grouped = is_grouped
         if self.is_automatic and not self._has_trouble:
             self.adapt(self._count, filled_at - self._started_at, now - filled_at, has_backlog)

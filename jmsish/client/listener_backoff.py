@@ -5,7 +5,7 @@ another. A call *fails* if its message goes back for redelivery, whether the lis
 recovered. The failures in a row are counted for each source, so that no sibling overtakes a consumer that waits.
 
     The call                                            The count                   Delay
-    has succeeded, and its work is settled              ends                        no
+    has succeeded, and its work is committed            ends                        no
     has left its message to a later call, in a batch    stays                       no
     has failed on a message's first delivery            starts again                no
     has failed on the second or third delivery          is at least that number     no
@@ -116,7 +116,7 @@ class ListenerBackoff:
                 text = "a message failed %d times in a row; delaying further retries on %s"
                 _log.warning(text, streak.count, consumer.destination)
         elif self.streaks and not has_open_work:
-            # Only settled work ends a streak, because a later call of the same batch can still fail.
+            # Open work does not end a streak, because a later call of the same batch can still fail.
             self.forget(consumer.source_key)
         self.payload = None
         self._has_failed = False

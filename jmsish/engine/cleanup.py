@@ -18,12 +18,12 @@ lazy from jmsish.engine.session import EngineSession
 class DeferredCleanup:
     """The closed links and sessions of one connection that have not been freed yet."""
 
-    __slots__ = ("_links", "_sessions", "_sweep_at")
+    __slots__ = ("_free_at", "_links", "_sessions")
 
     def __init__(self) -> None:
         self._links: list[Link] = []
         self._sessions: list[EngineSession] = []
-        self._sweep_at = 1
+        self._free_at = 1
 
     def __bool__(self) -> bool:
         return bool(self._links or self._sessions)
@@ -41,14 +41,14 @@ class DeferredCleanup:
         for session in self._sessions:
             session.dispose()
         self._sessions.clear()
-        if len(self._links) >= self._sweep_at:
+        if len(self._links) >= self._free_at:
             needed = {delivery.link for delivery in still_sending}
             needed.update(link for link in self._links if not link.local_closed)  # Our detach is not sent yet.
-            self._sweep(needed)
-            # Sweep again only when the list has grown by half, which keeps the amortized cost per link constant.
-            self._sweep_at = 1 + len(self._links) * 3 // 2
+            self._free_unneeded(needed)
+            # Look again only when the list has grown by half, which keeps the amortized cost per link constant.
+            self._free_at = 1 + len(self._links) * 3 // 2
 
-    def _sweep(self, needed: set[Link]) -> None:
+    def _free_unneeded(self, needed: set[Link]) -> None:
         for session in {link.session for link in self._links}:
             needed.update(delivery.link for delivery in session.outgoing.values())
         for link in self._links:

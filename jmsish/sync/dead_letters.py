@@ -65,7 +65,8 @@ def _check_route(session: Session, route: ConsumerRoute, message: Message) -> No
         with session._connection._connect_apart() as other:
             question = Deadline.for_request(other._core).bound(route.ask(other._core))
             route.record(other._driver.run(question))
-    session._core.check_loss()  # If an outage has left the question unanswered, the next delivery must ask again.
+    # If an outage has left the question unanswered, the next delivery must ask again.
+    session._core.check_transaction()
     route.check(message)
 
 

@@ -253,7 +253,7 @@ class CachingSession:
                 session._close(deadline, callback_deadline=deadline)
             return False
         transaction = session._core.transaction
-        if transaction is not None and transaction.orphaned:  # it was lost while idle, so its loss concerns nobody
+        if transaction is not None and transaction.orphaned:  # it was lost while idle, and so had no work to lose
             session.rollback()
         return True
 

@@ -58,7 +58,7 @@ class HarnessRelayLoop(RelayLoop):
                 if self._run_pass():
                     self._refused_passes = 0
                     continue
-                is_idle = self._sender.is_settled
+                is_idle = self._sender.has_tried_all
             except Exception as error:
                 self._report(error)
                 self._refused_passes = self._refused_passes + 1 if self._is_refusal(error) else 0

@@ -418,7 +418,7 @@ class TransactedCommitter(_SendingCommitter):
                 self.state.halve_batch(len(jobs), monotonic())
             raise
         if not is_committed:  # no commit was sent: the messages are gone, or the transaction had already failed
-            reason = self._transaction.loss or self._transaction.rollback_reason
+            reason = self._transaction.failure or self._transaction.rollback_reason
             self.check(jobs[0])
             await self.receiver.replace_transaction()
             return reason

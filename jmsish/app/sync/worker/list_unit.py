@@ -201,7 +201,7 @@ class ListUnit(Unit):
         return is_discarded
 
     def _attempt_list(self, plan: ListPlan, part: Part) -> None:
-        """Call the handler once for the first messages in hand. Settle them, or give them back to the plan."""
+        """Call the handler once for the first messages in hand. Conclude them, or give them back to the plan."""
         if not self._prepare_call(plan, part):
             return
         jobs = part.jobs
@@ -219,7 +219,7 @@ class ListUnit(Unit):
             raise
         finally:
             first.followers = ()
-        self._settle_call(plan, part)
+        self._conclude_call(plan, part)
 
     def _prepare_call(self, plan: ListPlan, part: Part) -> bool:
         """Wait out a pause, and get a permit. Return False if the part has gone back to the plan instead."""
@@ -289,30 +289,30 @@ class ListUnit(Unit):
             job.backoff = paused[0].backoff
         return failed.jobs
 
-    # Settling
+    # Concluding
 
-    def _settle_call(self, plan: ListPlan, part: Part) -> None:
+    def _conclude_call(self, plan: ListPlan, part: Part) -> None:
         """Commit the messages of a call that has returned, and then turn to those that it has passed to ``fail``."""
         succeeded = [job for job in part.jobs if job.failure is None]
         failed = [job for job in part.jobs if job.failure is not None]
         # Decide first, because a handler's failure uses an attempt even if the connection is gone.
         alone = self._record_reported(plan, part._replace(jobs=failed))
         with self._put_first(succeeded):
-            self._settle_list(succeeded)
+            self._conclude_list(succeeded)
         self._resolve_together(alone)
 
-    def _settle_list(self, jobs: list[Job]) -> None:
+    def _conclude_list(self, jobs: list[Job]) -> None:
         following = next(iter(self._jobs[len(jobs) :]), None)
         for job in jobs:
             # Only the first job has sends. They go to temporary destinations, since the inbox has stored all others.
             # Commit that job alone, so that a failed send does not roll back the rest.
             if job.sends:
                 self._attempt(job, careful=False)
-                self._settle(keep=next(iter(jobs[1:]), following))
+                self._conclude(keep=next(iter(jobs[1:]), following))
             elif not self._committer.send(job, pipelined=False, careful=False):  # the transaction is full
-                self._settle(keep=job)
+                self._conclude(keep=job)
                 self._committer.send(job, pipelined=False, careful=False)
-        self._settle(keep=following)
+        self._conclude(keep=following)
 
     def _resolve_together(self, jobs: list[Job]) -> None:
         """Resolve each message alone, but take turns, so that their backoffs run at the same time."""

@@ -289,7 +289,7 @@ class SharedTransaction:
                 answered.set()
                 return self._on_commit(batch)
             # No commit was sent: the messages are gone, or the transaction had already failed.
-            refusal = self._transaction.loss or self._transaction.rollback_reason
+            refusal = self._transaction.failure or self._transaction.rollback_reason
             receiver.replace_transaction()
         except (TransactionRolledBackError, TransactionInDoubtError) as error:
             refusal = error if isinstance(error, TransactionRolledBackError) else None

@@ -1,5 +1,5 @@
 # Generated from jmsish/app/aio/worker/unit.py by python -m tests.support.generate_sync. Do not edit.
-"""The loop of a *unit*, of which a listener has ``concurrency``: take messages, attempt them, and settle them.
+"""The loop of a *unit*, of which a listener has ``concurrency``: take messages, attempt them, and conclude them.
 
 A unit has two paths. On the fast path, ``_process`` attempts each message of a batch once, and commits the batch. Any
 message that is still in hand afterwards has met a failure or must wait. On the slow path, ``_resolve`` takes those
@@ -155,7 +155,7 @@ class Unit:
             self._process(job)
 
     def _process(self, job: Job) -> None:
-        """Attempt a message and those that have already arrived behind it, and settle them as one batch."""
+        """Attempt a message and those that have already arrived behind it, and conclude them as one batch."""
         # A shared commit has handed this message back, because its sends or its commit failed.
         if job.failure is not None:
             return self._resolve(job)
@@ -175,11 +175,11 @@ class Unit:
             has_trouble = bool(not is_sent or job.progress.attempts or job.progress.goes_alone or job.removal)
             is_last = has_trouble or batch.is_full(monotonic()) or self._is_stopping()
             if is_last or (received := receiver.receive_arrived()) is None:
-                self._settle_batch(job, is_sent, has_trouble)
+                self._conclude_batch(job, is_sent, has_trouble)
                 return
             job = self._take(*received)
         # Finish the batch so far, and then turn to the redelivery that has ended it.
-        self._settle(keep=job)
+        self._conclude(keep=job)
         if self._must_fetch_before(job):
             self._jobs.remove(job)
             receiver.fetch_returned(job.delivery)
@@ -231,11 +231,11 @@ class Unit:
         job.admit(self._dispatcher.retry_queue, self._now())
         # The lock has expired while the message was unread, so the broker will deliver the message again.
         if job.has_lost_lock:
-            self._settle(keep=job)
+            self._conclude(keep=job)
             raise Abandoned
         # Earlier messages of the batch must not wait for this backoff, or share a commit that may be refused.
         if job.backoff is not None or job.progress.goes_alone:
-            self._settle(keep=job)
+            self._conclude(keep=job)
         if job.failure is not None:  # the broker refused the commit of the message's previous delivery
             self._decide(job)
         if job.backoff is not None:
@@ -435,25 +435,25 @@ class Unit:
         except IndexError:
             return None
 
-    # Settle
+    # Conclude
 
-    def _settle_batch(self, last: Job, is_sent: bool, has_trouble: bool) -> None:
-        """Settle a batch that has ended, and adapt the size and the prefetch of the next batch."""
+    def _conclude_batch(self, last: Job, is_sent: bool, has_trouble: bool) -> None:
+        """Conclude a batch that has ended, and adapt the size and the prefetch of the next batch."""
         batch = self._batch
         receiver = self._receiver
         if not (batch.is_automatic or batch.yields_to_others):  # the size and the prefetch are fixed
-            self._settle()
+            self._conclude()
             return
         filled_at = monotonic()
         # A unit without prefetch asks for its next message together with the commit, which saves a round trip.
         asks_on_demand = batch.yields_to_others and not receiver.prefetch and self._isolation.is_clear(self)
-        self._settle(requests_next=asks_on_demand and is_sent and not self._is_stopping())
+        self._conclude(requests_next=asks_on_demand and is_sent and not self._is_stopping())
         if has_trouble:
             batch.on_trouble(receiver.prefetch)
         is_grouped = batch.yields_to_others and last.group is not None
         receiver.set_prefetch(batch.on_commit(filled_at, monotonic(), receiver.has_backlog, is_grouped))
 
-    def _settle(self, keep: Job | None = None, requests_next: bool = False) -> None:
+    def _conclude(self, keep: Job | None = None, requests_next: bool = False) -> None:
         """Commit what is ready, and then resolve each remaining message in hand, up to but not including ``keep``."""
         self._commit(requests_next)
         while self._jobs and self._jobs[0] is not keep:
