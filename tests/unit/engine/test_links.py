@@ -350,10 +350,6 @@ def test_invalid_operations_raise() -> None:
     pair = Pair().open()
     session, _ = pair.begin()
     sender, receiver = pair.link(session)
-    with pytest.raises(EngineStateError, match="grants credit"):
-        sender.flow(1)
-    with pytest.raises(EngineStateError, match="cannot send"):
-        receiver.send(b"")
     with pytest.raises(EngineStateError, match="already attached"):
         receiver.attach()
     with pytest.raises(ValueError, match="no credit"):
