@@ -25,6 +25,19 @@ class TestBatches(BatchScenarios):
         return open_shop(server)
 
 
+@on_brokers(*extended("classic"))
+def test_first_batch_with_stream_threshold_keeps_the_order_of_a_backlog(server):
+    shop = open_shop(server)
+    shop.fill(numbered(300))
+    with jmsish.connect(server.url, stream_threshold=100_000) as connection:
+        session, consumer = shop.open(connection)
+        received = [consumer.receive(TIMEOUT)]
+        while len(received) < 300:
+            received += consumer.receive_many(50, TIMEOUT)
+        session.commit()
+    assert list_bodies(received) == numbered(300)
+
+
 @on_brokers("artemis")
 class TestArtemis:
     def fill_keys(self, shop, keys):

@@ -127,7 +127,10 @@ async def test_batch_ends_before_a_redelivered_message(api):
     assert old.delivery_count == 2
 
 
-@pytest.mark.parametrize(("options", "acquired"), [({}, 2), ({"prefetch": 1000}, 9), ({"queue_prefetch": 1000}, 9)])
+@pytest.mark.parametrize(
+    ("options", "acquired"),
+    [({}, 2), ({"prefetch": 1000}, 9), ({"queue_prefetch": 1000}, 9), ({"stream_threshold": 1000}, 9)],
+)
 async def test_first_batch_ends_only_a_default_prefetch(api, options, acquired):
     _, _, consumer = await start(api, numbered(9), **options)
     await api.observe("q").wait_prefetched(9)
