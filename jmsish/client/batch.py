@@ -157,7 +157,11 @@ def _return_prefetched(consumer: ClientConsumer, deadline: float | None) -> Proc
     limit = connection.request_deadline(at_most)
     with suppress(OperationTimeoutError, Interrupted):  # The receive that follows knows how to treat an outage.
         if consumer.redelivery.can_release and not connection.vendor.closes_without_release:
-            yield from drain_and_requeue(session, [consumer], limit)
+            # An oversized message ends the link once the buffer is empty, so the earlier ones would never be received.
+            if link.max_message_size:
+                yield from consumer.credit.drain_once(limit)
+            if consumer.link is link and not consumer.is_blocked:
+                yield from drain_and_requeue(session, [consumer], limit)
         elif _may_replace_link(consumer):
             yield from connection.vendor.replace_link(consumer, link, limit)
 

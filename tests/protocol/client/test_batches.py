@@ -1,5 +1,7 @@
 """The frames of a batch, and what a lost transaction does to a receive."""
 
+import pytest
+
 from jmsish.client.batch import Batch
 from jmsish.client.receive import receive
 from tests.support.client.script import play, scripts
@@ -56,6 +58,29 @@ A block without work outlasts a lost control link
 """)
 def test_script(script, caplog):
     play(script, caplog)
+
+
+@pytest.mark.parametrize("has_arrived", [False, True])
+def test_first_batch_delivers_the_messages_ahead_of_an_oversized_one(has_arrived):
+    peer = Peer(max_message_size=100)
+    handle = peer.open(peer.session(), 10)
+    handle.batch_prefetch = 0
+    peer.messages += [message(1), message(2), message("x" * 200)]
+    if has_arrived:
+        peer.pump()
+    assert handle.consumer.is_blocked == has_arrived
+    batch = Batch(5, 0)
+    peer.run(handle.draw(batch.receive, None, True))
+    assert [each.payload for each in batch.deliveries] == [message(1), message(2)]
+
+
+def test_first_batch_returns_the_prefetched_messages_that_are_within_the_size_limit():
+    peer = Peer(max_message_size=100)
+    handle = peer.open(peer.session(), 10)
+    handle.batch_prefetch = 0
+    peer.enqueue(5)
+    peer.run(handle.draw(Batch(2, 0).receive, None, True))
+    assert not handle.consumer.buffer
 
 
 def begin_first_batch():
