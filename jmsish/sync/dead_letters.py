@@ -53,10 +53,23 @@ class DeadLetterSender:
     ) -> MessageProducer:
         producer = self._producers.get(target)
         if producer is None or producer.is_closed:
-            if session._core.connection.vendor.discards_misrouted:
-                _check_route(session, ConsumerRoute(target, is_default), message)
-            producer = self._producers[target] = session.create_producer(target)
+            producer = self._producers[target] = _create_producer(session, message, target, is_default)
+            producer._core.is_cached = True
         return producer
+
+
+def _create_producer(session: Session, message: Message, target: Destination, is_default: bool) -> MessageProducer:
+    """Create a producer, unless the broker would discard its letters."""
+    core = session._core
+    while True:
+        engine_session = core.engine_session
+        if core.connection.vendor.discards_misrouted:
+            _check_route(session, ConsumerRoute(target, is_default), message)
+        producer = session.create_producer(target)
+        if core.engine_session is engine_session:
+            return producer
+        # An outage may have left the question unanswered, so ask again now that the connection is back.
+        producer.close()
 
 
 def _check_route(session: Session, route: ConsumerRoute, message: Message) -> None:

@@ -1,14 +1,20 @@
 """Batches and a consumer's dead letters, on real brokers."""
 
+import threading
+from contextlib import closing
+from urllib.parse import urlsplit
+
 import pytest
 
 import jmsish
+from jmsish.testing import cut
 from tests.generated.accounting.session_batches import forward_batches
 from tests.interop.support import TIMEOUT, extended, failover_url, fill, on_brokers
 from tests.interop.test_artemis_retry_address import create_queue
 from tests.interop.test_artemis_routes import log_in, restricted
 from tests.interop.test_artemis_routes import restricted_url as restricted_url
 from tests.support.cli.subscriptions import unique
+from tests.support.jms.failover import FaultyProxy
 from tests.support.scenarios.batch_scenarios import BatchScenarios, Shop, list_bodies, numbered
 
 
@@ -118,6 +124,25 @@ class TestArtemis:
         shop.fill(["x" * 200_000, "small"])
         _, consumer = shop.open(connection)
         assert len(consumer.receive_many(2, TIMEOUT, linger=TIMEOUT)) == 1
+
+    def test_first_letter_during_an_outage_is_not_discarded(self, server):
+        shop = Shop(server.url, lambda: jmsish.Queue(unique("orders")), has_transactions=False)
+        create_queue(server.url, shop.dead.name, unique("elsewhere"))
+        shop.fill(["bad"])
+        address = urlsplit(server.url)
+        interrupted = threading.Event()
+        with (
+            closing(FaultyProxy(address.hostname, address.port)) as proxy,
+            jmsish.connect(f"failover:({proxy.url})?failover.initialReconnectDelay=500") as connection,
+        ):
+            connection.event_listener = lambda event: interrupted.set()
+            _, consumer = shop.open(connection)
+            message = consumer.receive(TIMEOUT)
+            proxy.to_refuse = 1
+            cut(connection)
+            assert interrupted.wait(TIMEOUT)
+            with pytest.raises(jmsish.InvalidDestinationError, match="would discard"):
+                consumer.dead_letter(message, "bad", destination=shop.dead)
 
     @pytest.mark.extended
     def test_restart_fails_the_open_batch_and_loses_nothing(self, server):

@@ -254,6 +254,22 @@ async def test_letter_near_the_size_limit_has_a_shorter_record(api):
     assert letter.properties["jmsish_original_destination"] == "queue://q"
 
 
+async def test_reconnect_survives_a_deleted_dead_letter_queue(api):
+    api.start_broker(config=BrokerConfig(auto_create=False))
+    api.broker.declare_queue("q")
+    api.broker.declare_queue("q.dead")
+    url = f"failover:({api.url})?failover.initialReconnectDelay=300"
+    connection, session, consumer = await start(api, numbered(2), url=url)
+    await consumer.dead_letter(await consumer.receive(TIMEOUT), "bad")
+    await lose_connection(api, connection, session)
+    api.broker.delete_queue("q.dead")
+    await session.rollback()
+    message = await consumer.receive(TIMEOUT)
+    assert message.body == "0"
+    with pytest.raises(InvalidDestinationError):
+        await consumer.dead_letter(message, "bad")
+
+
 async def test_subscriber_names_the_queue_and_the_record_after_its_subscription(api):
     session = await (await api.connect(client_id="shop")).create_session()
     consumer = await session.create_durable_consumer("prices", "board")
