@@ -345,6 +345,7 @@ async def test_listener_goes_on_after_its_block_was_lost(api):
             if len(calls) == 1:
                 await lose_connection(api, connection, session)
 
+    await api.round_trips(1)  # Otherwise the test and the listener could each open the connection for polling.
     consumer.listener = listen
     await api.observe("q").wait_for_depth(0)
     assert calls == ["0", "0", "1", "2"]
