@@ -370,7 +370,7 @@ def find_block(page, text):
 
 
 def test_fastapi_recipe(tmp_path):
-    for name in "fastapi", "httpx":
+    for name in "fastapi", "httpx2":
         pytest.importorskip(name)
     (tmp_path / "shop.py").write_text(find_block("docs/how-to/outbox.md", "FastAPI"))
     (tmp_path / "conftest.py").write_text(find_block(GUIDE, "import TestClient"))
