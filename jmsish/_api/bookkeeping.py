@@ -74,6 +74,20 @@ def is_retry(message: Message, retry_queue: Destination | None) -> bool:
     return bool(message._properties.get(RETRY_QUEUE) == str(retry_queue))
 
 
+def is_recorded_target(message: Message, destination: Destination) -> bool:
+    """Return whether a send takes a copy to its dead-letter queue, to its retry queue, or back to its source."""
+    properties = message._properties
+    if is_retry(message, destination):
+        return True
+    # A dead letter does not name its queue if it is near the size limit, or is the backup of a letter to a topic.
+    is_unmoved_letter = ORIGINAL_DESTINATION in properties and MOVED_TO not in properties
+    if is_unmoved_letter and not str(properties.get(DEAD_LETTER_QUEUE)).startswith("queue://"):
+        return True
+    # On Artemis, a replay reaches a subscription as TOPIC::QUEUE.
+    names = (destination._uri, destination._uri.partition("::")[0])
+    return any(properties.get(place) in names for place in (DEAD_LETTER_QUEUE, ORIGINAL_DESTINATION, ORIGINAL_TOPIC))
+
+
 def read_original_id(message: Message, source: Destination | None) -> str | None:
     """Return the ID with which a message first arrived at this source. A worker's dead letter has a new ID."""
     original = to_string(message._properties.get(ORIGINAL_MESSAGE_ID)) if is_replayed(message, source) else None

@@ -5,6 +5,7 @@ import uuid
 import pytest
 
 import jmsish
+from jmsish.cli.main import main
 from jmsish.types import Symbol
 from tests.interop.support import on_brokers
 from tests.support.app import take, take_bodies, wait_for
@@ -71,3 +72,57 @@ def test_such_a_message_in_an_ordinary_queue_can_be_retried_and_dead_lettered(se
     with worker:
         [letter] = take(server.url, f"{name}.dead")
     assert (letter.properties[KEY], letter.properties["jmsish_attempts"]) == (7, 2)
+
+
+def dead_letter_from(server, source):
+    """Put another client's message with an integer key on the source's dead-letter queue."""
+    send_as_another_client(server, source, "order")
+    with jmsish.connect(server.url) as connection:
+        session = connection.create_session(transacted=True)
+        consumer = session.create_consumer(source)
+        consumer.dead_letter(consumer.receive(timeout=10), "refused")
+        session.commit()
+
+
+def test_dead_letter_is_not_moved_to_a_queue_that_would_delete_it(server, jms):
+    source = declare(jms, {})
+    prices = declare(jms, {"last-value": True})
+    dead_letter_from(server, source)
+    assert main(["move", server.url, f"{source}.dead", prices]) == 1
+    assert take_bodies(server.url, f"{source}.dead") == ["order"]
+
+
+def test_replayed_message_is_refused_like_a_new_one(server, jms):
+    source = declare(jms, {})
+    prices = declare(jms, {"last-value": True})
+    dead_letter_from(server, source)
+    assert main(["move", server.url, f"{source}.dead"]) == 0
+    [replayed] = take(server.url, source)
+    with pytest.raises(jmsish.MessageFormatError, match="_AMQ_LVQ_NAME must be a str"):
+        jms.send(prices, replayed)
+
+
+@pytest.mark.parametrize("subscribed", ["NAME.eu", "NAME.*"])
+def test_dead_letter_returns_to_its_subscription(server, subscribed):
+    name = f"news-{uuid.uuid4().hex}"
+    with jmsish.connect(server.url) as connection:
+        session = connection.create_session(transacted=True)
+        consumer = session.create_shared_durable_consumer(jmsish.Topic(subscribed.replace("NAME", name)), name)
+        send_as_another_client(server, jmsish.Topic(f"{name}.eu"), "order")
+        consumer.dead_letter(consumer.receive(timeout=10), "refused")
+        session.commit()
+        assert main(["move", server.url, f"{name}.dead"]) == 0
+        assert consumer.receive(timeout=10).body == "order"
+
+
+def test_dead_letter_for_a_topic_has_its_backup(server, jms):
+    name = declare(jms, {})
+    send_as_another_client(server, name, "order")
+    worker = jmsish.Worker(server.url)
+
+    @worker.listener(name, max_attempts=1, dead_letter=jmsish.Topic(f"{name}-failures"))
+    def refuse(body: str):
+        raise KeyError(body)
+
+    with worker:
+        assert take_bodies(server.url, f"{name}.dead") == ["order"]
