@@ -115,6 +115,7 @@ def _read_state(context: RequestContext, default: str, other: str) -> str:
 def _read_after(context: RequestContext) -> tuple[float, ...]:
     text = context.text("after") or ""
     try:
-        return tuple(map(float, text.split()))
+        # A float would round the block numbers of the Artemis emulation, so that pages would repeat without end.
+        return tuple(int(word) if word.isdigit() else float(word) for word in text.split())
     except ValueError:
         raise ManagementError(BAD_REQUEST, f"after must be the 'next' of an earlier response, not {text!r}") from None

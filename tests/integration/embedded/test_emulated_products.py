@@ -7,6 +7,7 @@ import pytest
 
 import jmsish
 from jmsish import EmbeddedBroker, Queue, Topic
+from jmsish.cli.management import open_management
 from jmsish.testing import VirtualClock
 from tests.support import emulation_cases as cases
 
@@ -180,3 +181,18 @@ def test_address_syntax_does_not_widen_permissions(profile, permissions, source)
         session.create_consumer(Topic("prices.eu"))
         with pytest.raises(jmsish.JMSSecurityError):
             session.create_consumer(source)
+
+
+def test_pages_of_acquired_messages_continue_where_they_ended_on_artemis():
+    """This emulation's positions are too large for a float to tell them apart."""
+    with EmbeddedBroker(profile="artemis") as broker, jmsish.connect(broker.url) as connection:
+        session = connection.create_session(acknowledge_mode=jmsish.AcknowledgeMode.CLIENT)
+        producer = session.create_producer("orders")
+        consumer = session.create_consumer("orders")
+        for number in range(300):
+            producer.send(str(number))
+            consumer.receive(timeout=10)
+        with open_management(connection) as management:
+            first = management.request("BROWSE", "queue", {"state": "acquired", "count": 200}, name="orders")
+            rest = management.request("BROWSE", "queue", {"state": "acquired", "after": first["next"]}, name="orders")
+    assert len(rest["messages"]) == 100
