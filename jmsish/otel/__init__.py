@@ -12,12 +12,18 @@ try:
 except ImportError as error:
     raise ImportError(f"jmsish.otel needs OpenTelemetry: {install_hint('otel')}") from error
 
+from jmsish.aio.session import Session as _AsyncSession
 from jmsish.client.telemetry import set_default_telemetry
 from jmsish.message import Message
-from jmsish.otel import aio, sync  # noqa: F401  # registers the instrumented session classes
+from jmsish.otel.aio import TracedSession as _TracedAsyncSession
+from jmsish.otel.sync import TracedSession as _TracedSession
 from jmsish.otel.telemetry import Processing, Telemetry, context_of
+from jmsish.sync.session import Session as _Session
 
 __all__ = ["Telemetry", "context_of", "instrument", "process", "uninstrument"]
+
+Telemetry.session_classes[_Session] = _TracedSession
+Telemetry.session_classes[_AsyncSession] = _TracedAsyncSession
 
 
 def instrument(**settings: Any) -> Telemetry:

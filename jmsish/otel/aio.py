@@ -14,7 +14,6 @@ from jmsish.aio.session import Acknowledger, Session
 from jmsish.engine.delivery import Delivery
 from jmsish.message import Message
 from jmsish.otel.base import BaseTracedConsumer, BaseTracedProducer, settlement_span
-from jmsish.otel.telemetry import Telemetry
 
 
 class TracedProducer(BaseTracedProducer, MessageProducer):
@@ -123,6 +122,3 @@ class TracedSession(Session):
     async def recover(self) -> None:
         with settlement_span(self._core.connection, "recover"):
             await super().recover()
-
-
-Telemetry.session_classes[Session] = TracedSession
