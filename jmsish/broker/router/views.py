@@ -183,7 +183,7 @@ def _links_of(connection: RouterConnection) -> Iterator[LinkView]:
                 connection.container_id if connection.neighbour is None else connection.neighbour.id,
                 link.credit,
                 unsettled[id(link)],
-                (link.delivery_count - link.initial_delivery_count) & _MASK if link.attached else 0,
+                _count_deliveries(link),
             )
 
 
@@ -191,6 +191,11 @@ def _kind(endpoint: LinkEndpoint) -> str:
     if isinstance(endpoint, (ControlSender, ControlReceiver)):
         return "control"
     return "route" if isinstance(endpoint, (RelayIn, RelayOut)) else "mobile"
+
+
+def _count_deliveries(link: Link) -> int:
+    first = link.initial_delivery_count if link.is_sender else link.remote.initial_delivery_count
+    return (link.delivery_count - (first or 0)) & _MASK if link.attached else 0
 
 
 def _address(link: Link) -> str | None:

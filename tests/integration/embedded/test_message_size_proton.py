@@ -48,7 +48,7 @@ class Sender(handlers.MessagingHandler):  # type: ignore[misc]  # proton is not 
 
     def on_link_opened(self, event: Any) -> None:
         if event.link.is_sender:
-            self.advertised.append(event.link.remote.max_message_size)
+            self.advertised.append(event.link.remote_max_message_size)
 
     def on_sendable(self, event: Any) -> None:
         if event.link == self.first and not self.seen:

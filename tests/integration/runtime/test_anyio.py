@@ -40,7 +40,7 @@ async def cancel_during_start(worker):
 
     def launch_with_a_slow_listener():
         supervisor = launch()
-        supervisor.units[-1].started.wait = anyio.sleep_forever
+        supervisor.lifecycles[-1].started.wait = anyio.sleep_forever
         return supervisor
 
     worker._launch = launch_with_a_slow_listener

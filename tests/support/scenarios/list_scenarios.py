@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import jmsish
-from jmsish.engine.link import Link
+from jmsish.engine.link import ReceiverLink
 from tests.support.app import TIMEOUT, run_until, take, take_bodies, wait_for
 from tests.support.scenarios.shared_commit_scenarios import begin_stop, numbers
 from tests.support.worker_time import WorkerTime
@@ -86,7 +86,7 @@ class ListScenarios:
 
     def test_full_list_has_asked_for_all_of_the_next_before_its_call(self, site, app, monkeypatch):
         """A list that had to ask for the rest, with a drain, would wait one more round trip."""
-        is_drain, flow = [], Link.flow
+        is_drain, flow = [], ReceiverLink.flow
 
         def record(link, credit, drain=False, **options):
             is_drain.append(drain)
@@ -101,7 +101,7 @@ class ListScenarios:
         worker, drains = app.Worker(site.url), []
         calls = collect(site, worker, wait_for_the_next, list_size=20)
         send_backlog(site, numbers(160))
-        monkeypatch.setattr(Link, "flow", record)
+        monkeypatch.setattr(ReceiverLink, "flow", record)
         run_until(worker, processed=160)
         assert drains[5:] == [drains[5]] * 3
 
