@@ -57,6 +57,7 @@ def pages_with(language):
 def run_python(*arguments, **options):
     """Run Python on this source tree and assert that it succeeds."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environment.pop("PYTEST_ADDOPTS", None)  # tox sets options for plugins that a nested pytest does not load
     command = [sys.executable, *arguments]
     result = subprocess.run(command, capture_output=True, text=True, timeout=200, env=environment, **options)
     assert result.returncode == 0, result.stdout + result.stderr

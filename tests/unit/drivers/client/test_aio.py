@@ -86,7 +86,8 @@ def test_cancelled_discharge_is_atomic(url: str, call: str) -> None:
                 await session.commit()
                 await session.close()
                 found = await drain(await connection.create_session())
-                started = iterations > 0
+                is_eager = asyncio.get_running_loop().get_task_factory() is asyncio.eager_task_factory
+                started = iterations > 0 or is_eager
                 assert found == ((["a", "b"] if call == "commit" or not started else []) + ["c"])
 
     run_scenario(scenario())
