@@ -10,6 +10,7 @@ events and not yet know.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, cast
 
@@ -53,7 +54,7 @@ class LinkError(ProtocolError):
         self.link = link
 
 
-class BaseLink(Endpoint):
+class BaseLink(Endpoint, ABC):
     """A one-way route for messages between a source and a target."""
 
     is_sender: ClassVar[bool]
@@ -240,12 +241,13 @@ class BaseLink(Endpoint):
     def on_attach(self, attach: Attach) -> None:
         self.remote = attach
 
+    @abstractmethod
     def enable_fast_path(self) -> None:
         """Let transfers that fit one frame take the fast path, if the link's state allows that."""
-        raise NotImplementedError
 
+    @abstractmethod
     def disable_fast_path(self) -> None:
-        raise NotImplementedError
+        """Send every transfer through the general path."""
 
     @property
     def _can_transfer(self) -> bool:
