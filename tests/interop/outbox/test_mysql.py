@@ -40,6 +40,8 @@ QUICK = (
     "test_list_commits_while_an_unrelated_one_is_running",
     "test_undoing_one_message_through_the_session_keeps_the_others",
     "test_rollback_of_a_write_that_is_not_evident_halves_the_list",
+    "test_rollback_of_a_write_inside_a_view_halves_the_list",
+    "test_rollback_that_only_ends_a_read_takes_one_call",
     "test_real_deadlock_costs_no_attempt",
     "test_server_that_becomes_read_only_during_a_handler_costs_no_attempt",
     "test_swallowed_deadlock_does_not_acknowledge_a_rolled_back_message",

@@ -94,6 +94,8 @@ class TestListsQuickly:
     test_early_commit = PostgreSQLListScenarios.test_early_commit_dead_letters_the_list_until_it_is_replayed
     test_undoing = PostgreSQLListScenarios.test_undoing_one_message_through_the_session_keeps_the_others
     test_hidden_write = PostgreSQLListScenarios.test_rollback_of_a_write_that_is_not_evident_halves_the_list
+    test_write_in_view = PostgreSQLListScenarios.test_rollback_of_a_write_inside_a_view_halves_the_list
+    test_end_of_read = PostgreSQLListScenarios.test_rollback_that_only_ends_a_read_takes_one_call
     test_overlap = PostgreSQLListScenarios.test_overlapping_lists_wait_for_each_other_without_a_pause
 
 

@@ -12,6 +12,7 @@ import sqlalchemy
 import jmsish
 from jmsish.contrib import claim
 from jmsish.contrib.inbox import inbox_key
+from jmsish.contrib.sqlalchemy import list_guard
 from jmsish.contrib.table_access import TableAccess
 from jmsish.testing import Harness
 from tests.support.app import TIMEOUT, take, wait_for
@@ -113,6 +114,22 @@ def create_hidden_insert(project):
     body = "BEGIN INSERT INTO effects VALUES (value); END"
     project.sql(f"CREATE OR REPLACE FUNCTION add_effect(value TEXT) RETURNS void AS '{body}' LANGUAGE plpgsql")
     return "SELECT add_effect(:name)"
+
+
+def create_writing_view(project):
+    """Return a function that inserts an effect by reading a view, with nothing in the query's text to show it."""
+    project.sql("DROP VIEW IF EXISTS kept")
+    project.sql("DROP TABLE IF EXISTS letters")
+    project.sql("CREATE TABLE letters (name VARCHAR(9) PRIMARY KEY)")
+    project.sql("INSERT INTO letters VALUES ('a'), ('b'), ('c'), ('d')")
+    body = "BEGIN INSERT INTO effects VALUES (value); RETURN 1; END"
+    if project.vendor == "mysql":
+        with project.open_transaction(user="root") as connection:  # MySQL's binary log asks for a privileged creator
+            connection.exec_driver_sql(f"CREATE FUNCTION keep(value TEXT) RETURNS INT DETERMINISTIC {body}")
+    else:
+        project.sql(f"CREATE OR REPLACE FUNCTION keep(value TEXT) RETURNS INT AS '{body}' LANGUAGE plpgsql")
+    project.sql("CREATE VIEW kept AS SELECT name, keep(name) AS done FROM letters")
+    return lambda db, name: db.scalar(sqlalchemy.text("SELECT done FROM kept WHERE name = :name"), {"name": name})
 
 
 def once(act):
@@ -350,9 +367,12 @@ class ListScenarios:
         store_in_session(project, broker, insert_each)
         assert project.effects == list("abc")
 
-    def test_rollback_of_a_write_on_the_driver_halves_the_list(self, project, broker):
+    @pytest.mark.parametrize("way", ["connection", "bind"])
+    def test_rollback_of_a_write_on_the_driver_halves_the_list(self, project, broker, way):
         def insert_each(names, db):
-            with closing(db.connection().connection.cursor()) as cursor:
+            db.scalar(sqlalchemy.text("SELECT count(*) FROM effects"))
+            connection = db.connection() if way == "connection" else db.bind
+            with closing(connection.connection.cursor()) as cursor:
                 for name in names:
                     cursor.execute(f"INSERT INTO effects VALUES ('{name}')")
             if "d" in names:
@@ -372,6 +392,44 @@ class ListScenarios:
 
         calls = store_in_session(project, broker, read_and_insert)
         assert (project.effects, calls) == (list("abcd"), "abcd")
+
+    def test_rollback_after_a_failed_read_keeps_the_other_messages(self, project, broker):
+        def insert_each(names, db):
+            for name in names:
+                with suppress(sqlalchemy.exc.DBAPIError):
+                    db.scalar(sqlalchemy.text("SELECT name FROM missing"))
+                db.rollback()
+                insert(db, name)
+                db.commit()
+
+        store_in_session(project, broker, insert_each)
+        assert project.effects == list("abcd")
+
+    def test_rollback_without_a_statement_takes_one_call(self, project, broker):
+        def insert_each(names, db):
+            for name in names:
+                db.begin()
+                db.rollback()
+                insert(db, name)
+                db.commit()
+
+        calls = store_in_session(project, broker, insert_each)
+        assert (project.effects, calls) == (list("abcd"), "abcd")
+
+    @pytest.mark.parametrize(("rolls_back", "expected"), [(False, "abcd"), (True, "abcd ab a b cd c d")])
+    def test_database_that_cannot_count_writes_changes_only_a_list_that_rolls_back(
+        self, project, broker, monkeypatch, rolls_back, expected
+    ):
+        def read_and_insert(names, db):
+            db.scalar(sqlalchemy.text("SELECT count(*) FROM effects"))
+            if rolls_back:
+                db.rollback()
+            for name in names:
+                insert(db, name)
+
+        monkeypatch.setitem(list_guard._COUNT_WRITES, project.vendor, "SELECT count(*) FROM forbidden")
+        calls = store_in_session(project, broker, read_and_insert)
+        assert (project.effects, calls) == (list("abcd"), expected)
 
     def test_rollback_of_a_nested_transaction_takes_one_call(self, project, broker):
         def insert_each(names, db):
@@ -499,6 +557,48 @@ class ListScenarios:
 
 
 class ServerListScenarios(ListScenarios):
+    @pytest.mark.parametrize("query", ["SELECT name FROM effects FOR UPDATE", "SELECT name FROM effects GROUP BY name"])
+    def test_rollback_of_a_read_that_may_count_as_a_write_stores_the_others_once(self, project, broker, query):
+        def check_and_insert(names, db):
+            for name in names:
+                db.execute(sqlalchemy.text(query)).all()
+                if name == "c":
+                    db.rollback()
+                else:
+                    insert(db, name)
+                    db.commit()
+
+        store_in_session(project, broker, check_and_insert)
+        assert project.effects == list("abd")
+
+    def test_rollback_on_a_lost_connection_costs_no_attempt(self, project, broker):
+        rolled_back = []
+
+        def insert_each(names, db):
+            if not rolled_back:
+                db.scalar(sqlalchemy.text("SELECT count(*) FROM effects"))
+                db.bind.invalidate()
+                db.rollback()
+                rolled_back.append(names)
+            for name in names:
+                insert(db, name)
+
+        store_in_session(project, broker, insert_each)
+        assert (project.effects, rolled_back) == (list("abcd"), [list("abcd")])
+
+    def test_rollback_of_a_write_inside_a_view_halves_the_list(self, project, broker):
+        skip_django(project)
+        keep = create_writing_view(project)
+
+        def insert_each(names, db):
+            for name in names:
+                keep(db, name)
+            if "d" in names:
+                db.rollback()
+
+        store_in_session(project, broker, insert_each)
+        assert project.effects == list("abc")
+
     def set_isolation(self, project, level):
         if isinstance(project, SQLAlchemyProject) or project.vendor == "mysql":
             return project.reconnect(isolation_level=level)
