@@ -370,7 +370,8 @@ class ListScenarios:
     @pytest.mark.parametrize("way", ["connection", "bind"])
     def test_rollback_of_a_write_on_the_driver_halves_the_list(self, project, broker, way):
         def insert_each(names, db):
-            db.scalar(sqlalchemy.text("SELECT count(*) FROM effects"))
+            if way == "bind":  # unlike connection(), it does not begin the session's savepoint
+                db.scalar(sqlalchemy.text("SELECT count(*) FROM effects"))
             connection = db.connection() if way == "connection" else db.bind
             with closing(connection.connection.cursor()) as cursor:
                 for name in names:
