@@ -10,7 +10,7 @@ also rises when a connection is lost. Each way in which a delivery can end unfin
     any other way, such as with another process             yes      yes    yes
 
     Count, at the default limits          Judgement
-    each crash                            uses an attempt; at most 2 if it is in a group on a quorum queue
+    any number of crashes                 one attempt is used
     2 crashes                             a suspect: see ``isolation``
     8 crashes, or 30 if they may mislead  a dead letter
     8 stalls, or 8 consumer timeouts      a dead letter
@@ -86,10 +86,9 @@ def judge(evidence: Evidence, known: Progress | None, policy: RetryPolicy) -> Hi
     if known is None:
         known = Progress()
         crashes = max(failures - evidence.own_losses, 0)
-        attempts = 0 if evidence.counts_stops else crashes
-        # To keep its place in its group, the message may have been held through the crashes of a suspect.
-        if returns and evidence.is_grouped:
-            attempts = min(attempts, _SUSPECT_CRASHES)
+        # One attempt tells the handler that it may have run before. More could leave a good message without a retry,
+        # because a single outage can pass it through the dead connection of every worker.
+        attempts = 0 if evidence.counts_stops else min(crashes, 1)
     else:
         crashes = known.crashes + known.stalls
         attempts = max(known.attempts, known.stalls)  # no sum: a call that stalled and then raised is in both

@@ -9,7 +9,6 @@ from typing import NamedTuple
 import jmsish
 from tests.generated.accounting.ledger import FLAKY_FAILURES, OUTAGE_FAILURES, STORM_CUTS, TYPES, Item
 
-MAX_FAULTS = 3
 RECONNECT_SECONDS = 0.3
 DELAY_SECONDS = 0.5  # a shorter one may have passed by the time that the relay reads the row
 
@@ -89,8 +88,10 @@ class Service:
         if self.system.deployment is not None:
             middleware.insert(0, self.system.deployment.create_middleware(self.name, worker))
         flow = self.system.flow | {"retry": features.retry}
-        # A worker cannot tell another's lost connection from a crash, which counts as an attempt.
-        foreign_losses = (MAX_FAULTS + STORM_CUTS * features.storm) * features.concurrency * self._has_rivals
+        # A worker cannot tell another's lost connections from crashes, which use one attempt of a message, and one of
+        # each delayed copy.
+        failing_copies = FLAKY_FAILURES if features.retry == "requeue" else 1
+        attempts_for_crashes = failing_copies if self._has_rivals else 0
 
         body_type = list[dict] if features.list_size else dict
 
@@ -124,7 +125,7 @@ class Service:
 
         worker.listener(
             destination,
-            max_attempts=FLAKY_FAILURES + 1 + foreign_losses,
+            max_attempts=FLAKY_FAILURES + 1 + attempts_for_crashes,
             backoff=0.001,
             max_backoff=0.001,
             pause_on=Down,

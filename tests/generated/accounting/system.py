@@ -22,7 +22,7 @@ from tests.generated.accounting.held_claim import outlast_held_claim
 from tests.generated.accounting.incidents import Incident
 from tests.generated.accounting.ledger import GROUPS, ORDERS, Item, Ledger
 from tests.generated.accounting.liveness import FAULTS, MODES, URLS, Liveness
-from tests.generated.accounting.service import MAX_FAULTS, Service
+from tests.generated.accounting.service import Service
 from tests.support.app import TIMEOUT, blocking_api, wait_for
 from tests.support.rabbitmq_4_3 import scripted_4_3
 from tests.support.relay import Relay
@@ -35,6 +35,7 @@ SINK_LIMITS = {
     "trickle": {"max_messages": 2, "overflow": "block"},  # and it is read one message at a time
 }
 EXCHANGE_KEY = "events/São Paulo"  # RabbitMQ refuses this unless the client encodes it
+MAX_FAULTS = 3
 INSTRUCTION = "AMQ_SCHEDULED_REPEAT"
 SELECTED = "ID:selected"
 """The correlation ID of the events that a listener with a selector gets."""

@@ -37,6 +37,17 @@ def test_send_that_closes_the_connection_uses_an_attempt(server, app, url, optio
 
 
 @on_brokers("classic-defaults")
+def test_send_that_closes_the_connection_goes_on_from_the_attempts_of_other_workers(server, site, app):
+    worker = app.Worker(f"amqp://127.0.0.1:{server.limited_port}")
+    site.listen(worker)(lambda message, context: context.send(site.target, bytes(11 * MIB)))
+    site.send("huge")
+    site.fail_deliveries(4)
+    run_until(worker, dead_lettered=1)
+    [letter] = take(server.url, site.dead)
+    assert (letter.properties["jmsish_attempts"], worker.health.failures) == (5, 1)
+
+
+@on_brokers("classic-defaults")
 def test_smaller_send_beside_it_is_not_blamed(server, app):
     sources = {size: server.create_queue() for size in (9, 11)}
     target, dead = server.create_queue(), server.create_queue()

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import Annotated
 from urllib.parse import urlsplit
@@ -20,7 +20,7 @@ import pytest
 
 import jmsish
 from tests.support.app import TIMEOUT, blocking_api, take, take_bodies, wait_for
-from tests.support.relay import UP, Relay
+from tests.support.relay import DOWN, UP, Relay
 from tests.support.worker_time import WorkerTime
 
 
@@ -125,6 +125,36 @@ class Site(ExitStack):
             wait_for(lambda: worker.health.processed + worker.health.dead_lettered == 3)
         return calls
 
+    @contextmanager
+    def send_through_dead_connections(self, body, workers):
+        """Run idle workers, and send a message during an outage of their network, which is over when the block begins.
+
+        The broker notices that a connection is lost only after it has delivered the message there.
+        """
+        losses, is_repaired = [], threading.Event()
+        reach = self.relay.reach
+
+        def lose_connection_with_message(source, sink, direction):
+            while data := source.recv(65536):
+                if direction == DOWN and body.encode() in data and not is_repaired.is_set():
+                    losses.append(source)
+                    break
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
+            source.shutdown(socket.SHUT_RDWR)
+
+        self.relay.relay = lose_connection_with_message
+        with ExitStack() as stack:
+            for worker in workers:
+                stack.enter_context(worker)
+                wait_until_heard(worker)
+            stack.callback(is_repaired.set)
+            self.relay.reach = lambda near: reach(near) if is_repaired.wait(TIMEOUT) else None
+            self.send(body)
+            wait_for(lambda: len(losses) == len(workers))
+            is_repaired.set()
+            yield
+
 
 class BlameScenarios:
     cuts = 9  # one more than the default max_deliveries
@@ -153,6 +183,20 @@ class BlameScenarios:
     def test_delivery_to_a_half_open_connection_costs_no_attempt(self, site, app):
         calls = site.send_to_half_open_connection(app.Worker(site.relay_url))
         assert [attempt for _, attempt in calls] == [1, 1, 1]  # the counts vary, because Artemis misses some
+
+    def test_outage_of_several_workers_leaves_a_message_its_retries(self, site, app):
+        workers, attempts = [app.Worker(site.relay_url) for _ in range(min(self.cuts, 5))], []
+
+        def fail_three_times(message, context):
+            attempts.append(context.attempt)
+            if len(attempts) <= 3:
+                raise ConnectionError
+
+        for worker in workers:
+            site.listen(worker)(fail_three_times)
+        with site.send_through_dead_connections("a good order", workers):
+            wait_for(lambda: any(worker.health.processed or worker.health.dead_lettered for worker in workers))
+        assert attempts in ([2, 3, 4, 5], [1, 2, 3, 4])  # Artemis misses some failed deliveries
 
     def test_group_waits_for_its_call_from_before_a_reconnect(self, site, app):
         worker, events, may_end = app.Worker(site.relay_url), [], threading.Event()

@@ -646,6 +646,9 @@ class Unit:
         """Count a send that was too large, and has ended the connection, as a failed attempt of its job."""
         if (oversized := self._committer.find_oversized_send()) is not None and oversized[0] in self._jobs:
             job, error = oversized
+            # Such a send costs a delivery, so the supposed crashes were probably attempts in other processes. Counting
+            # them spares each worker's connection a full series of attempts.
+            job.progress.attempts = max(job.progress.attempts, job.history.crashes)
             job.record_send_error(error)
             self._decide(job)
             # The message has gone back with the connection, so its next delivery must serve the backoff.
