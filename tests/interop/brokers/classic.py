@@ -31,7 +31,8 @@ class Classic(Server):
         class_path = fetch.classic(Path(__file__).with_name("ClassicBroker.java"))
         arguments = [str(self.port), str(self.openwire_port), str(self.folder / "data"), *self._arguments]
         options = [f"-DlimitedPort={self.limited_port}", f"-Drecommended={self.is_recommended}", *self._java_options]
-        return [*fetch.JAVA, *options, "-cp", class_path, "ClassicBroker", *arguments]
+        # For a while, Classic keeps some 18 MB of each connection that it has closed for an oversized send.
+        return [*fetch.JAVA, "-Xmx1g", *options, "-cp", class_path, "ClassicBroker", *arguments]
 
 
 class DefaultClassic(Classic):
