@@ -27,16 +27,11 @@ def test_example_prints_the_same_as_on_the_bundled_broker(server, engine, name):
 
 
 @on_brokers("artemis")
-def test_demo_keeps_order_and_delivery_counts(server, engine):
-    """Artemis misses one count if the demo cuts the connection while a prefetched message's outcome is buffered."""
-    for _ in range(4):
-        summary = run_demo(server)
-        assert summary["lost"] == summary["doubled"] == summary["altered"] == summary["left_over"] == 0
-        assert summary["out_of_order"] == 0
-        assert summary["wrong_count"] <= summary["connections_cut"]
-        if summary["holds"] and not summary["wrong_count"]:
-            return
-    pytest.fail(f"a wrong count in four consecutive runs: {summary}")
+@pytest.mark.parametrize("arguments", [[], ["--aio"]], ids=["sync", "aio"])
+def test_demo_keeps_order_and_delivery_counts(server, engine, arguments):
+    summary = run_demo(server, *arguments)
+    assert summary["holds"] and summary["connections_cut"] == 1
+    assert summary["left_over"] == summary["out_of_order"] == summary["wrong_count"] == 0
 
 
 @pytest.mark.extended

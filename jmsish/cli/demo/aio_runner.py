@@ -77,6 +77,7 @@ class AioRunner:
             case Open(names):
                 await self._open(names)
             case CutConnection():
+                await self.connection.create_session()  # the round trip
                 cut(self.connection)
             case Peek():
                 return await self._peek()

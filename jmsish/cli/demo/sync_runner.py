@@ -78,6 +78,7 @@ class SyncRunner:
             case Open(names):
                 self._open(names)
             case CutConnection():
+                self.connection.create_session()  # the round trip
                 cut(self.connection)
             case Peek():
                 return self._peek()

@@ -86,7 +86,10 @@ class OpenConsumer:
 
 @dataclass(frozen=True)
 class CutConnection:
-    """Drop the connection without a close handshake, as a network failure would."""
+    """Make a round trip, and then drop the connection without a close handshake, as a network failure would.
+
+    The round trip ensures that the broker knows of the last receive. Otherwise Artemis often does not count it.
+    """
 
 
 @dataclass(frozen=True)
