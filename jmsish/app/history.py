@@ -10,7 +10,7 @@ also rises when a connection is lost. Each way in which a delivery can end unfin
     any other way, such as with another process             yes      yes    yes
 
     Count, at the default limits          Judgement
-    any number of crashes                 one attempt is used
+    any number of crashes                 one attempt is used; only stalls use one each
     2 crashes                             a suspect: see ``isolation``
     8 crashes, or 30 if they may mislead  a dead letter
     8 stalls, or 8 consumer timeouts      a dead letter
